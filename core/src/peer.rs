@@ -135,8 +135,8 @@ pub struct Fetch {
     /// How long a request for watermarks waits for one of the partitions to have a record or to
     /// change its leader.
     pub wait_ms: u64,
-    /// Whether a follower that has no more records for the reader first catches up with the writes
-    /// that the leader has acknowledged.
+    /// Whether a follower first catches up with the writes that the leader has acknowledged, if the
+    /// read would reach the end of its replica.
     pub newest: bool,
     /// Whether the reader gets batches as they are stored, and decides for itself what to do at an offset outside the log.
     /// A follower then serves only offsets that it knows to be committed.

@@ -1,12 +1,14 @@
-//! What an object's status says: a pure function of what was seen, of what came of this pass, and of the status before.
+//! Computes an object's status as a pure function of the observation, the pass's outcome and the
+//! previous status.
 //!
-//! `Ready` is never a guess. It is `True` only as observed, and `Unknown` once nothing was observed for
-//! a minute. What a broker says that knows no controller is no observation: it is the last it heard, however long ago.
-//! All conditions are there from the first write on, so that a waiting `kubectl` never meets an
-//! absent list; a condition's time moves only when its status flips, while its message is always the newest.
+//! `Ready` is `True` only if that was observed, and becomes `Unknown` after a minute without an
+//! observation. A response from a broker that knows no controller does not count, because it may be
+//! arbitrarily stale. All conditions are present from the first write, so that `kubectl wait` never
+//! finds the list missing. A condition's transition time changes only when its status flips, but
+//! its message is always updated.
 //!
-//! Nobody says `Unknown` where no operator runs. So the status also says when it was observed, and that is renewed now and
-//! then though nothing else changes.
+//! If no operator runs, nothing sets `Unknown`. So the status also has the time of the last
+//! observation, which is renewed periodically even if nothing else changes.
 
 mod conditions;
 mod topic;
@@ -30,14 +32,14 @@ pub const TYPES: [&str; 7] = [
     "Stalled",
 ];
 
-/// What came of one pass over an object.
+/// The outcome of one pass over an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The brokers have what is declared.
+    /// The topic matches the spec.
     Settled,
-    /// Something was asked of the brokers, and they don't report it yet.
+    /// A change was requested, but the brokers do not report it yet.
     Pending(String),
-    /// The object is paused, and something would be to be done.
+    /// The object is paused, and a change would otherwise be made.
     Paused(String),
     /// The object can't have the topic.
     Refused(Objection, String),
@@ -45,26 +47,28 @@ pub enum Outcome {
     Waiting(Obstacle, String),
     /// The brokers refused a change.
     Rejected(String),
-    /// Brokers answer, but none of them controls the cluster: changes wait, and what they say may be old.
+    /// Brokers respond, but there is no controller. Changes have to wait, and responses may be
+    /// stale.
     NoController(String),
-    /// No broker answers.
+    /// No broker responds.
     Unreachable(String),
     /// The object is being deleted, and its topic is still there.
     Deleting(String),
     /// The object is being deleted, but its topic holds records and the policy protects them.
     NotEmpty(String),
-    /// No operator looks after the object from now on.
+    /// No operator manages the object any more.
     Abandoned(String),
 }
 
-/// What a status is made from.
+/// The inputs from which a status is computed.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// The object; its status is the one before.
+    /// The object, with its previous status.
     pub topic: &'a Topic,
-    /// What the brokers said last in this pass; `None` if no broker answered. Counts only if they know a controller.
+    /// The last observation in this pass, or `None` if no broker responded. It counts only if the
+    /// broker knew a controller.
     pub observed: Option<&'a Observed>,
-    /// What came of the pass.
+    /// The outcome of the pass.
     pub outcome: &'a Outcome,
     /// The groups that read the topic, if known; a count of zero if it is known that there are none.
     pub groups: Option<&'a GroupsStatus>,
@@ -92,18 +96,19 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
         .filter(|observed| observed.controller)
         .map(|observed| &observed.topic);
     let mut status = match (current, seen.outcome) {
-        // The topic is another object's: its figures are not this one's.
+        // The topic does not belong to this object, so its figures are not shown.
         (_, Outcome::Refused(Objection::NameConflict | Objection::ExistsUnmanaged, _)) => {
             TopicStatus::default()
         }
         (Some(Some(topic)), _) => topic::described(topic),
-        // Without what is remembered of a topic that was lost, the next one would pass for the first.
+        // Keep the ids of a lost topic. Otherwise its replacement would look like the object's
+        // first topic.
         (Some(None), _) => TopicStatus {
             topic_id: before.topic_id.clone(),
             cluster_id: before.cluster_id.clone(),
             ..TopicStatus::default()
         },
-        // What was seen last is better than nothing; the conditions say that it is old.
+        // Keep the last observation. The conditions show that it is stale.
         (None, _) => before.clone(),
     };
     if status.partition_count.is_some() {
@@ -112,7 +117,8 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
             None => before.groups,
         };
     }
-    // A topic that is only remembered keeps the cluster that it was in, also when another one answers by now.
+    // A remembered topic keeps the id of the cluster that it was in, even if a different cluster
+    // responds now.
     let remembered = status.cluster_id.filter(|_| status.topic_id.is_some());
     let answering = seen
         .observed
@@ -146,7 +152,8 @@ pub(crate) fn updated(
         reason: reason.to_owned(),
         message,
         observed_generation: generation,
-        // Kubernetes keeps whole seconds; with more, each pass would find another time than is stored.
+        // Kubernetes stores whole seconds. With more precision, every pass would compute a time
+        // that differs from the stored one.
         last_transition_time: same.map_or_else(
             || Time(whole_seconds(now)),
             |old| old.last_transition_time.clone(),
@@ -154,21 +161,21 @@ pub(crate) fn updated(
     }
 }
 
-/// Returns a time as Kubernetes keeps it.
+/// Truncates a time to whole seconds, as Kubernetes stores it.
 pub(crate) fn whole_seconds(at: Timestamp) -> Timestamp {
     Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
 
-/// How a status differs from the one before.
+/// How a status differs from the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Differs {
-    /// Not at all.
+    /// The statuses are equal.
     None,
-    /// Only in when the brokers were last seen; it is renewed seldom.
+    /// Only the observation time differs. This is written rarely.
     Observation,
-    /// In counters that move with every record; they are written now and then.
+    /// Counters that change with every record differ. These are written periodically.
     Counters,
-    /// In what somebody may be waiting for.
+    /// Fields that a user may be waiting for differ.
     Facts,
 }
 
@@ -195,8 +202,8 @@ pub fn compare(before: Option<&TopicStatus>, now: &TopicStatus) -> Differs {
     }
 }
 
-/// Returns whether the time of the observation is to be renewed that is written with an object: there is none, or it is `age`
-/// old, or that far ahead because of a clock that was wrong.
+/// Returns whether the observation time in the status must be renewed. That is the case if it is
+/// missing, at least `age` old, or at least `age` in the future because of a wrong clock.
 pub fn is_overdue(before: Option<&TopicStatus>, now: Timestamp, age: Duration) -> bool {
     let written = before.and_then(|before| before.last_observed.as_ref());
     written.is_none_or(|written| now.duration_since(written.0).unsigned_abs() >= age)
@@ -212,15 +219,15 @@ fn without_counters(status: &TopicStatus) -> TopicStatus {
     status
 }
 
-/// Returns whether the status of an object still holds although this pass observed nothing: it is about the present spec, and
-/// was observed no longer ago than `age_max`.
+/// Returns whether an object's status is still valid although this pass observed nothing. It must
+/// describe the current generation, and be based on an observation younger than `age_max`.
 pub fn still_holds(
     topic: &Topic,
     outcome: &Outcome,
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
-    // An ordinary election is over long before what was observed is too old.
+    // A normal election finishes long before the last observation becomes stale.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
     let about = topic
         .status

@@ -1,7 +1,9 @@
-//! `Subscription` resources: how groups take single records of topics, brought to the brokers, and how far they are, told back.
+//! Applies the work queue settings of `Subscription` resources to the brokers, and reports each
+//! group's progress.
 //!
-//! Each look compares all objects with what the brokers have. Nothing is kept at the brokers but a group's settings, and those
-//! stay with its progress when the object goes: so there is no finalizer. [`plan`] and [`status`] decide, and this file asks.
+//! Each pass compares all objects with the brokers' state. The brokers store only a group's
+//! settings, which are kept with its progress when the object is deleted, so there is no finalizer.
+//! [`plan`] and [`status`] make the decisions, and this file sends the requests.
 
 #![allow(
     clippy::result_large_err,
@@ -34,26 +36,27 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-/// Objects that are looked after at the same time.
+/// The number of objects that are reconciled concurrently.
 const AT_ONCE: usize = 8;
-/// Longest look at one object: an API server that hangs must not hold up the others for ever.
+/// The timeout for reconciling one object. An API server that hangs must not block the others
+/// forever.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long others may come that are looked at together with the first that changed.
+/// How long to wait after a change, so that further changes are handled in the same pass.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// How long after an observation has become too old its object is looked at.
+/// The delay between an observation becoming stale and the next pass.
 const MOMENT: Duration = Duration::from_millis(50);
-/// Waits while something is missing that may come by itself.
+/// The backoff while an object waits for a problem that may resolve by itself.
 const AGAIN: RetryPolicy = RetryPolicy {
     first: Duration::from_secs(1),
     cap: Duration::from_secs(30),
     deadline: Duration::MAX,
 };
 
-/// An object, and what is remembered of it.
+/// A cached object, with this process's state for it.
 #[derive(Clone, Debug)]
 struct Entry {
     object: Arc<Subscription>,
-    /// When the brokers were last seen for it.
+    /// When the brokers were last observed for this object.
     observed_at: Option<Instant>,
     /// When its status was last written.
     written_at: Option<Instant>,
@@ -61,11 +64,12 @@ struct Entry {
     was_served: bool,
 }
 
-/// Looks after all objects of the watched namespaces.
+/// Reconciles all Subscriptions in the watched namespaces.
 pub(crate) struct Subscriptions {
     context: Arc<Context>,
     entries: BTreeMap<Key, Entry>,
-    /// Whether all have been listed; before, the older one of two may not be known.
+    /// Whether all objects have been listed. Until then, the older of two conflicting objects may
+    /// be unknown.
     listed: bool,
 }
 
@@ -78,7 +82,7 @@ impl Subscriptions {
         }
     }
 
-    /// Runs until it is dropped, which loses nothing: it compares all there is each time.
+    /// Runs until it is dropped. That is safe, because every pass compares the complete state.
     pub(crate) async fn follow(mut self) {
         let mut watch = Watch::start(&self.context.kube, &self.context.config.place.watched);
         let mut next = Instant::now();
@@ -107,7 +111,8 @@ impl Subscriptions {
         }
     }
 
-    /// Notes what was seen; returns whether there is something to do. What this operator wrote itself is nothing new.
+    /// Records a watch event, and returns whether it requires a pass. This operator's own status
+    /// writes do not.
     fn watched(&mut self, seen: Seen<Subscription>) -> bool {
         match seen {
             Seen::Object(object) => {
@@ -160,7 +165,7 @@ impl Subscriptions {
         }
     }
 
-    /// Looks at all objects; returns whether none waits for something that may come by itself.
+    /// Reconciles all objects. Returns false if any of them needs a retry.
     async fn reconcile_all(&mut self) -> bool {
         let stays = |entry: &&Entry| entry.object.metadata.deletion_timestamp.is_none();
         if !self.entries.values().any(|entry| stays(&entry)) {
@@ -228,7 +233,8 @@ impl Subscriptions {
     }
 }
 
-/// Brings one object to the brokers and writes what came of it. Returns what is remembered, and whether nothing is waited for.
+/// Applies one object to the brokers and writes its status. Returns the updated entry, and whether
+/// the object is settled.
 async fn reconcile_one(
     context: Arc<Context>,
     key: Key,
@@ -259,7 +265,7 @@ async fn reconcile_one(
     };
     let settled = match tokio::time::timeout(PASS_TIME_MAX, reconcile_all).await {
         Ok(Ok(settled)) => settled,
-        // It was deleted or made anew meanwhile; the watch tells.
+        // The object was deleted or recreated meanwhile, which the watch will report.
         Ok(Err(kube::Error::Api(status))) if [404, 409].contains(&status.code) => true,
         Ok(Err(error)) => {
             warn!(subscription = %key, %error, "API server refused the request or did not respond");
@@ -273,7 +279,7 @@ async fn reconcile_one(
     (key, entry, settled)
 }
 
-/// Makes a group take records as declared, if it does not already, and returns how far it is.
+/// Applies the declared settings to a group if they differ, and returns the group's progress.
 async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError> {
     let mut group = brokers.group(&wanted.group.name).await?;
     let work = match wanted.met_by(group.as_ref()) {
@@ -300,7 +306,7 @@ async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError>
     Ok(wanted.progress(group.as_ref(), work, ends.as_ref()))
 }
 
-/// Writes the status if it says something new.
+/// Writes the status if it has changed.
 async fn tell(
     context: &Context,
     key: &Key,
@@ -342,7 +348,7 @@ async fn tell(
             apply_status(&api, &entry.object.metadata, &status).await?
         };
         entry.written_at = Some(Instant::now());
-        // What others changed meanwhile comes by the watch, and must not be taken for known.
+        // Do not cache a newer generation. It must still look new when the watch delivers it.
         if written.metadata.generation == entry.object.metadata.generation {
             entry.object = Arc::new(written);
         }
@@ -351,7 +357,8 @@ async fn tell(
     Ok(())
 }
 
-/// Returns the last status of an object that no operator looks after from now on, unless it says so already.
+/// Returns the final status for an object that no operator will manage any more, unless the object
+/// already has it.
 pub(crate) fn farewell(object: &Subscription, now: Timestamp) -> Option<SubscriptionStatus> {
     let text = "no operator manages this object any more; the group is unchanged";
     let last = status::status(

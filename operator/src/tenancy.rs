@@ -1,7 +1,9 @@
-//! Which namespaces the operator serves, and which names on the brokers belong to whom. Pure.
+//! Decides which namespaces the operator serves, and which tenant each name on the brokers belongs
+//! to. Pure.
 //!
-//! A prefix decides before an owner does. Members of a tenant can write any owner into its topics through the API, so the owner of
-//! a topic with one tenant's prefix says nothing about another namespace.
+//! A topic's prefix takes precedence over its owner. Members of a tenant can write any owner into
+//! its topics through the API, so the owner of a topic with one tenant's prefix proves nothing
+//! about another namespace.
 
 use crate::config::Watched;
 use pubsub_core::access::source_topic;
@@ -32,7 +34,8 @@ pub enum Standing<'a> {
     Plain,
     /// Names get this prefix.
     Tenant(&'a str),
-    /// It has a `Tenant` that the brokers have not accepted. Nothing new gets a name, because that would be permanent.
+    /// The namespace has a `Tenant` that the brokers have not accepted yet. New resources are not
+    /// named until then, because names are permanent.
     Pending,
     /// Resources only get a status.
     Ignored,
@@ -95,7 +98,7 @@ impl Tenancy {
     }
 }
 
-/// Returns a name or a pattern with a prefix. One that has it already stays as it is.
+/// Adds a prefix to a name or pattern, unless it already has the prefix.
 pub fn prefixed(prefix: &str, name: &str) -> String {
     if name.starts_with(prefix) {
         name.to_owned()

@@ -33,11 +33,11 @@ use tracing::{debug, info, warn};
 
 /// Tenants that are reconciled concurrently.
 const CONCURRENCY: u16 = 8;
-/// Time between sweeps, and so about how long a deleted tenant keeps its access.
+/// The interval between sweeps, and therefore roughly how long a deleted tenant keeps its access.
 const SWEEP: Duration = Duration::from_secs(2);
-/// Wait after a failure.
+/// The delay before retrying after a failure.
 const AGAIN: Duration = Duration::from_secs(5);
-/// Longest reconciliation, for an API server that hangs.
+/// The timeout for one reconciliation, in case the API server hangs.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// An object that this operator cannot parse must not stop the watch for all others.
@@ -138,7 +138,7 @@ async fn copy(
     }
 }
 
-/// Says in the status of all Tenants that no operator manages them any more.
+/// Marks all Tenants as unmanaged in their status.
 pub(crate) async fn abandon(kube: &kube::Client) -> Result<(), kube::Error> {
     let listed = match Api::<Object>::all(kube.clone())
         .list(&ListParams::default())

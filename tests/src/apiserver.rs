@@ -22,9 +22,9 @@ use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
 
-/// How long a Topic may take to become what a test waits for.
+/// How long a Topic may take to reach the state that a test waits for.
 pub const TOPIC_DEADLINE: Duration = Duration::from_secs(45);
-/// Variable that names another script to start the API with.
+/// The environment variable that overrides the script for starting the API server.
 const SCRIPT: &str = "PUBSUB_TEST_CONTROL_PLANE";
 
 /// The API server that all tests of a process share.
@@ -32,7 +32,8 @@ const SCRIPT: &str = "PUBSUB_TEST_CONTROL_PLANE";
 pub struct ApiServer {
     kubeconfig: PathBuf,
     dir: PathBuf,
-    /// Stops the server once this process is gone: it is in a static, which is never dropped.
+    /// Stops the server when this process exits. `Drop` cannot do that, because the server is held
+    /// in a static.
     _end: Child,
 }
 
@@ -42,10 +43,10 @@ fn script() -> PathBuf {
 }
 
 impl ApiServer {
-    /// Returns the API server, which is started by whoever asks first.
+    /// Returns the shared API server, and starts it on first use.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If the server cannot be started.
     pub async fn shared() -> &'static Self {
         static SERVER: OnceCell<ApiServer> = OnceCell::const_new();
         SERVER
@@ -53,16 +54,17 @@ impl ApiServer {
             .await
     }
 
-    /// Starts an API server for one test that changes cluster-wide objects. It runs until this process ends.
+    /// Starts an API server for one test that changes cluster-wide objects. It runs until this
+    /// process exits.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If the server cannot be started.
     pub async fn separate() -> &'static Self {
         Box::leak(Box::new(Self::start().await.expect("an API server starts")))
     }
 
     async fn start() -> anyhow::Result<Self> {
-        // Fails only if a provider was installed before, and then that one serves as well.
+        // This fails only if a provider is already installed, which works equally well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = TempDir::with_prefix("pubsub-api-")
             .context("a temporary directory")?
@@ -78,7 +80,7 @@ impl ApiServer {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // An interrupt at the terminal must not end it before its work is done.
+            // Ctrl-C in the terminal must not kill the cleanup shell before it has finished.
             .process_group(0)
             .spawn()
             .context("start what ends the API server")?;
@@ -107,12 +109,12 @@ impl ApiServer {
         Ok(server)
     }
 
-    /// Installs the definitions of all resources and waits until they are served.
+    /// Installs all CRDs and waits until they are served.
     ///
     /// # Errors
-    /// When the API server refuses them.
+    /// Fails if the API server rejects them.
     pub async fn install(&self) -> anyhow::Result<()> {
-        // As a person does it, from the file that is kept: readers of YAML differ.
+        // Apply the checked-in file with kubectl, as a user would, because YAML parsers differ.
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/crd.yaml");
         self.kubectl(&["apply", "--server-side", "-f", &file.display().to_string()])
             .await?;
@@ -125,7 +127,8 @@ impl ApiServer {
                 .context("list")
         })
         .await;
-        // The list of what there is comes later than what there is, and kubectl keeps it for hours once it has asked for it.
+        // API discovery lists new resources later than they are served, and kubectl caches the list
+        // for hours.
         eventually("kubectl knows all kinds", TOPIC_DEADLINE, async || {
             let listed = self
                 .kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"])
@@ -146,10 +149,11 @@ impl ApiServer {
         Ok(())
     }
 
-    /// Returns a new connection of an administrator. Each test has a runtime of its own, so none is shared.
+    /// Returns a new client with administrator access. Clients are not shared, because each test
+    /// has its own runtime.
     ///
     /// # Panics
-    /// When the kubeconfig can't be read.
+    /// If the kubeconfig cannot be read.
     pub async fn client(&self) -> kube::Client {
         let kubeconfig = Kubeconfig::read_from(&self.kubeconfig).expect("a kubeconfig");
         let options = KubeConfigOptions::default();
@@ -159,10 +163,10 @@ impl ApiServer {
         kube::Client::try_from(config).expect("a client")
     }
 
-    /// Makes a namespace of its own for a test.
+    /// Creates a unique namespace for a test.
     ///
     /// # Panics
-    /// When the API server refuses.
+    /// If the API server rejects the request.
     pub async fn namespace(&'static self, name: &str) -> Space {
         let client = self.client().await;
         let name = crate::cluster::topic::unique(name);
@@ -185,24 +189,24 @@ impl ApiServer {
         }
     }
 
-    /// Runs `kubectl` and returns what it printed.
+    /// Runs `kubectl` and returns its standard output.
     ///
     /// # Errors
-    /// With what it printed instead, when it fails.
+    /// Returns the error output if the command fails.
     pub async fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.kubectl_with(arguments, "").await
     }
 
-    /// Runs `kubectl` with something to read, and returns what it printed.
+    /// Runs `kubectl` with the given standard input, and returns its standard output.
     ///
     /// # Errors
-    /// As [`ApiServer::kubectl`].
+    /// Same as [`ApiServer::kubectl`].
     pub async fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let home = std::env::var("HOME").unwrap_or_default();
         let cache = std::env::var("PUBSUB_K8S_CACHE")
             .unwrap_or_else(|_| format!("{home}/.cache/pubsub/k8s"));
         let mut command = tokio::process::Command::new(format!("{cache}/bin/kubectl"));
-        // Another server may have had this one's port before: what is remembered of that one must not be found.
+        // Use a separate cache directory, because an earlier server may have used the same port.
         command
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
@@ -251,15 +255,15 @@ pub struct Space {
 }
 
 impl Space {
-    /// Returns the calls for Topics of this namespace.
+    /// Returns the API client for Topics in this namespace.
     pub fn topics(&self) -> Api<Topic> {
         Api::namespaced(self.client.clone(), &self.name)
     }
 
-    /// Makes a Topic as a user would: only what is given is in its spec.
+    /// Applies a Topic as a user would, with only the given fields in its spec.
     ///
     /// # Errors
-    /// When the API server refuses.
+    /// Fails if the API server rejects it.
     pub async fn apply(&self, name: &str, spec: &Value) -> anyhow::Result<Topic> {
         let object = json!({
             "apiVersion": format!("{}/{}", crd::GROUP, crd::VERSION), "kind": "Topic",
@@ -275,15 +279,15 @@ impl Space {
     /// Returns a Topic.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if it does not exist.
     pub async fn get(&self, name: &str) -> anyhow::Result<Topic> {
         Ok(self.topics().get(name).await?)
     }
 
-    /// Deletes a Topic; it may stay until its finalizer is taken off.
+    /// Deletes a Topic. It may remain until its finalizer is removed.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if it does not exist.
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
         self.topics().delete(name, &DeleteParams::default()).await?;
         Ok(())
@@ -364,10 +368,10 @@ impl Space {
         .await
     }
 
-    /// Returns who holds the Lease of this namespace's operator.
+    /// Returns the holder of the operator's Lease in this namespace.
     ///
     /// # Errors
-    /// When there is no Lease.
+    /// Fails if there is no Lease.
     pub async fn holder(&self) -> anyhow::Result<String> {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), &self.name);
         let lease = api.get("pubsub-operator").await?;
@@ -377,10 +381,10 @@ impl Space {
             .context("nobody holds it")
     }
 
-    /// Returns how many Topics have each status of Ready.
+    /// Returns the number of Topics whose `Ready` condition is `True`.
     ///
     /// # Errors
-    /// When the API server does not answer.
+    /// Fails if the API server does not respond.
     pub async fn count_ready(&self) -> anyhow::Result<usize> {
         let list = self.topics().list(&ListParams::default()).await?;
         let ready = |topic: &&Topic| {
@@ -392,10 +396,10 @@ impl Space {
         Ok(list.iter().filter(ready).count())
     }
 
-    /// Makes a Topic without looking at what it becomes.
+    /// Creates a Topic without waiting for its status.
     ///
     /// # Errors
-    /// When the API server refuses.
+    /// Fails if the API server rejects it.
     pub async fn create(&self, name: &str, spec: TopicSpec) -> anyhow::Result<()> {
         self.topics()
             .create(&PostParams::default(), &Topic::new(name, spec))
@@ -408,25 +412,27 @@ impl Space {
 #[derive(Debug)]
 pub struct Operator {
     process: Process,
-    /// Base address of its own listener.
+    /// The base URL of the operator's listener for metrics and probes.
     pub url: String,
     log: PathBuf,
 }
 
 impl Operator {
-    /// Starts an operator that looks after a namespace and asks the given brokers. `extra` is put into its environment.
+    /// Starts an operator that watches a namespace and connects to the given brokers. `extra` is
+    /// added to its environment.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If the operator cannot be started.
     pub fn start(space: &Space, name: &str, brokers: &[String], extra: &[(&str, &str)]) -> Self {
         let port = ports::free().port();
-        // One of its own: it goes with the process, and another operator may have the same name.
+        // Use a unique directory, because it is removed with the process, and another operator may
+        // have the same name.
         let dir = space.server.dir().join(crate::cluster::topic::unique(name));
         std::fs::create_dir_all(&dir).expect("a directory for the operator");
         let watchdog: Arc<Watchdog> = Watchdog::start(&dir).expect("the watchdog starts");
         let (brokers, port_text) = (brokers.join(","), port.to_string());
         let kubeconfig = space.server.kubeconfig.display().to_string();
-        // Of two of one name the last one counts.
+        // If a variable appears twice, the last value wins.
         let variables: Vec<(String, String)> = [
             ("KUBECONFIG", kubeconfig.as_str()),
             ("POD_NAME", name),
@@ -453,10 +459,10 @@ impl Operator {
         }
     }
 
-    /// Starts an operator for brokers of a cluster.
+    /// Starts an operator for a cluster's brokers.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If the operator cannot be started.
     pub fn of(space: &Space, name: &str, cluster: &Cluster, extra: &[(&str, &str)]) -> Self {
         Self::start(space, name, &cluster.urls(), extra)
     }
@@ -481,17 +487,17 @@ impl Operator {
         );
     }
 
-    /// Returns the process, to stop it or to ask how it ended.
+    /// Returns the process, for stopping it or reading its exit status.
     pub fn process(&mut self) -> &mut Process {
         &mut self.process
     }
 
-    /// Kills it at once.
+    /// Kills the operator immediately.
     pub fn kill(self) {
         drop(self);
     }
 
-    /// Returns what it has logged.
+    /// Returns the operator's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }

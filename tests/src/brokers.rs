@@ -10,6 +10,7 @@ pub trait Brokers: Debug + Send + Sync {
     /// Returns the base address of a broker's client listener.
     fn url(&self, id: u32) -> String;
 
-    /// Returns what tells one run of a broker from its next, if it runs and that is known.
+    /// Returns a number that distinguishes one run of a broker from the next, if the broker is
+    /// running and the number is known.
     fn run_of(&self, id: u32) -> Option<u32>;
 }

@@ -1,9 +1,10 @@
-//! Real processes under load, broken on purpose, by schedules with names and a seed.
+//! Chaos tests: named, seeded schedules inject faults into real processes under load.
 //!
-//! Each run has a cluster of its own and a workload of publishers, group members, readers of every replica and
-//! administrators, whose answers go into one history ([`crate::history`]). A schedule injects faults; then everything is
-//! healed, the cluster settles, and the history is checked against what is there in the end. The seed decides what a
-//! schedule picks and in which order schedules come; what processes make of it is their own.
+//! Each run has its own cluster and a workload of publishers, group members, readers of every
+//! replica and administrators. Their responses go into one history ([`crate::history`]). After the
+//! schedule has injected its faults, everything is healed, the cluster settles, and the history is
+//! checked against the final state. The seed determines a schedule's choices and the order of
+//! schedules, but not how the processes react.
 
 mod changes;
 mod discovery;
@@ -33,24 +34,26 @@ use world::World;
 /// What to run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Runs are begun until this time is over; the last one is finished.
+    /// New runs start until this time has elapsed. The last run is allowed to finish.
     pub duration: Duration,
-    /// Decides about everything that is left to chance.
+    /// Determines all random choices.
     pub seed: u64,
-    /// Only these, in this order, again and again; none: all, in an order of the seed.
+    /// The schedules to run repeatedly in this order. If empty, all schedules run in an order that
+    /// the seed determines.
     pub schedules: Vec<Schedule>,
-    /// Readers on each broker that read everything again and again.
+    /// The number of readers per broker that repeatedly read all records.
     pub long_readers: usize,
-    /// How often each role is killed by the schedule that measures that.
+    /// How often the `kill-each-role` schedule kills each role.
     pub times: usize,
-    /// Where the data and logs of a run that broke a rule are kept.
+    /// Where the data and logs of a run with violations are kept.
     pub keep: PathBuf,
 }
 
-/// Runs schedules until the time is over or `interrupted` turns true; the run that is under way then is still checked.
+/// Runs schedules until the time has elapsed or `interrupted` becomes true. The run in progress is
+/// still checked.
 ///
 /// # Errors
-/// When the harness itself can't go on.
+/// Fails if the harness itself cannot continue.
 pub async fn run(
     options: &Options,
     mut interrupted: watch::Receiver<bool>,
@@ -69,7 +72,8 @@ pub async fn run(
             shuffle(&mut pass, &mut rng);
         }
         for (place, schedule) in pass.iter().enumerate() {
-            // The first of all runs, and each schedule that was asked for by name, is run whatever the time.
+            // The very first run, and each schedule that was requested by name, runs regardless of
+            // the time limit.
             let wanted = round == 0 && (place == 0 || !options.schedules.is_empty());
             if *interrupted.borrow() || (begun.elapsed() >= options.duration && !wanted) {
                 if round == 0 {
@@ -78,7 +82,7 @@ pub async fn run(
                 }
                 return Ok(report);
             }
-            // A schedule that is repeated by name and seed does the same again.
+            // A schedule that is rerun with the same name and seed makes the same choices.
             let seed = options.seed + round;
             eprintln!("== {} with seed {seed}: {}", schedule.name, schedule.what);
             let run = one(schedule, seed, options, &mut interrupted).await?;
@@ -96,10 +100,10 @@ fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
     }
 }
 
-/// Runs one schedule on a cluster of its own.
+/// Runs one schedule on its own cluster.
 ///
 /// # Errors
-/// When the harness itself can't go on.
+/// Fails if the harness itself cannot continue.
 pub async fn one(
     schedule: &Schedule,
     seed: u64,
@@ -156,12 +160,12 @@ fn judge(
     Ok(run)
 }
 
-/// Tries whether volumes can be mounted and frozen.
+/// Checks whether volumes can be mounted and frozen.
 fn trial() -> anyhow::Result<()> {
     Volume::possible(tempfile::tempdir().context("a temporary directory")?.path())
 }
 
-/// Keeps what a broken rule can be understood by.
+/// Prints a run's violations, and saves its data, logs and history for debugging.
 fn accuse(run: &Run, history: &History, world: &World, keep: &Path) -> anyhow::Result<()> {
     for violation in run.violations.iter().take(20) {
         eprintln!("  BROKEN {violation}");
@@ -176,7 +180,7 @@ fn accuse(run: &Run, history: &History, world: &World, keep: &Path) -> anyhow::R
     Ok(())
 }
 
-/// Returns a place that nothing was kept at before.
+/// Returns an unused directory path for a run's saved files.
 fn kept_at(keep: &Path, run: &Run) -> PathBuf {
     let name = format!("{}-{}", run.schedule, run.seed);
     let places = (0_u32..).map(|number| match number {

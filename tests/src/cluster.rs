@@ -45,9 +45,9 @@ pub struct BrokerLayout {
     pub peer: SocketAddr,
     /// Its Kafka listener, open if [`Settings::kafka`] is set.
     pub kafka: SocketAddr,
-    /// What it tells others of its client listener.
+    /// The advertised URL of its client listener.
     pub api_base: String,
-    /// What it tells others of its peer listener.
+    /// The advertised URL of its peer listener.
     pub peer_base: String,
     /// Its data directory.
     pub data: PathBuf,
@@ -64,7 +64,7 @@ struct Broker {
     log_from: u64,
 }
 
-/// The running cluster; everything it started ends when it is dropped.
+/// A running cluster. Dropping it stops all of its processes.
 #[derive(Debug)]
 pub struct Cluster {
     settings: Settings,
@@ -77,10 +77,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all processes and returns at once.
+    /// Starts all processes without waiting for them to be ready.
     ///
     /// # Panics
-    /// When a process can't be started.
+    /// If a process cannot be started.
     pub fn start(settings: Settings) -> Self {
         let dir = TempDir::with_prefix("pubsub-cluster-").expect("a temporary directory");
         let watchdog = Watchdog::start(dir.path()).expect("the watchdog starts");
@@ -171,20 +171,20 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns where a broker is.
+    /// Returns a broker's addresses and files.
     ///
     /// # Panics
-    /// When there is none of that id.
+    /// If there is no broker with that id.
     pub fn place(&self, id: u32) -> BrokerLayout {
         self.lock()[&id].place.clone()
     }
 
-    /// Returns the base address of a broker's client listener, past any proxy.
+    /// Returns the base URL of a broker's client listener, bypassing any proxy.
     pub fn url(&self, id: u32) -> String {
         format!("http://{}", self.place(id).http)
     }
 
-    /// Returns all of them in order of ids.
+    /// Returns the client URLs of all brokers, in order of id.
     pub fn urls(&self) -> Vec<String> {
         self.ids().into_iter().map(|id| self.url(id)).collect()
     }
@@ -202,15 +202,15 @@ impl Cluster {
     /// Returns the proxies.
     ///
     /// # Panics
-    /// When the settings asked for none.
+    /// If the settings did not enable proxies.
     pub fn proxies(&self) -> &Proxies {
         self.proxies.as_ref().expect("a cluster with proxies")
     }
 
-    /// Starts the discovery service, with nothing remembered.
+    /// Starts the discovery service with empty state.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start_discovery(&self) {
         let mut variables = environment(&[
             ("DISCOVERY_HOST", "127.0.0.1"),
@@ -311,10 +311,10 @@ impl Cluster {
         }
     }
 
-    /// Starts a broker that does not run.
+    /// Starts a stopped broker.
     ///
     /// # Panics
-    /// When it runs, or can't be started.
+    /// If it is already running, or cannot be started.
     pub fn start_broker(&self, id: u32) {
         let place = self.place(id);
         let mut variables = self.broker_environment(&place);
@@ -329,10 +329,10 @@ impl Cluster {
         broker.process = Some(process);
     }
 
-    /// Starts a broker's program at any place, outside of the cluster's own list.
+    /// Starts a broker process with any layout, without adding it to the cluster's list.
     ///
     /// # Panics
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start_process(&self, place: &BrokerLayout, variables: &[(String, String)]) -> Process {
         let name = format!("broker {}", place.id);
         let (mut program, mut arguments) = match &self.settings.program {
@@ -381,16 +381,16 @@ impl Cluster {
             .is_some_and(|broker| broker.process.is_some())
     }
 
-    /// Deletes the data of a broker that does not run.
+    /// Deletes the data of a stopped broker.
     ///
     /// # Panics
-    /// When it runs.
+    /// If the broker is running.
     pub fn wipe(&self, id: u32) {
         assert!(!self.is_running(id), "a running broker is not wiped");
         std::fs::remove_dir_all(self.place(id).data).expect("the data directory can be removed");
     }
 
-    /// Returns what a broker has logged in this test, its last lines at most.
+    /// Returns the last lines that a broker has logged in this test.
     pub fn log(&self, id: u32) -> String {
         let (log, from) = {
             let brokers = self.lock();
@@ -515,10 +515,11 @@ impl Drop for Cluster {
     }
 }
 
-/// Asks one broker who is controller: the leader, the epoch, and whether the broker says that it is that itself.
+/// Asks one broker for the controller. Returns the controller's id, its epoch, and whether the
+/// broker claims to be the controller itself.
 ///
 /// # Errors
-/// When it doesn't answer as it should.
+/// Fails if there is no valid response.
 pub async fn leader_answer(http: &Http, url: &str) -> anyhow::Result<(Option<u32>, u64, bool)> {
     let url = format!("{url}/admin/leader");
     let answer = http

@@ -1,7 +1,9 @@
-//! What everybody saw of a cluster under test, and what is there in the end. [`check`] judges the one by the other.
+//! The history of operations on a cluster under test, and the cluster's final state. [`check`]
+//! verifies the history against that state.
 //!
-//! Everything here is plain data. Times are milliseconds since the run began, by the clock of the process that ran the
-//! workload, so that two operations can be put in order only if one ended before the other began.
+//! Everything here is plain data. Times are milliseconds since the run began, on the clock of the
+//! process that ran the workload. Two operations can be ordered only if one ended before the other
+//! began.
 
 pub mod check;
 pub mod pauses;
@@ -16,9 +18,9 @@ pub type Ms = u64;
 /// When an operation was begun, and when its outcome was known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Span {
-    /// When it was sent first.
+    /// When the request was first sent.
     pub began: Ms,
-    /// When the answer came, or was given up on.
+    /// When the response arrived, or the client gave up.
     pub ended: Ms,
 }
 
@@ -29,14 +31,14 @@ impl Span {
     }
 }
 
-/// What somebody knows of an operation.
+/// The outcome of an operation as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Outcome<T> {
-    /// Done, for certain.
+    /// The operation definitely took effect.
     Acked(T),
-    /// Not done, for certain; why.
+    /// The operation definitely had no effect. Holds the reason.
     Refused(String),
-    /// Perhaps done, perhaps not, perhaps later; why.
+    /// The operation may have taken effect, or may still do so. Holds the reason.
     Unknown(String),
 }
 
@@ -64,7 +66,6 @@ impl<T> Outcome<T> {
 pub struct Place {
     /// The topic's name.
     pub topic: String,
-    /// The partition.
     pub partition: u32,
 }
 
@@ -84,20 +85,20 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// One publish with `acks=all`: values that are stored all or none, one behind the other.
+/// One publish with `acks=all`. Its values are stored atomically at consecutive offsets.
 #[derive(Clone, Debug, Serialize)]
 pub struct Publish {
-    /// Which publisher; each waits for an outcome before it publishes again.
+    /// The publisher's index. Each publisher waits for an outcome before it publishes again.
     pub publisher: usize,
-    /// Where to.
+    /// The destination partition.
     pub place: Place,
     /// The values, each unique in the whole run.
     pub values: Vec<String>,
-    /// Through which broker the last try went.
+    /// The broker that received the last attempt.
     pub via: u32,
-    /// From the first try on.
+    /// The time span of all attempts together.
     pub span: Span,
-    /// How often it was sent. More than once only under a producer's sequence number.
+    /// The number of attempts. Only a publish with a producer sequence number is retried.
     pub tries: u32,
     /// Sequence number of the first value, if it was published under a producer id.
     pub sequence: Option<u64>,
@@ -105,91 +106,79 @@ pub struct Publish {
     pub outcome: Outcome<u64>,
 }
 
-/// One answer with records, of a reader on its own or of a member of a group.
+/// One response with records, for a standalone reader or a group member.
 #[derive(Clone, Debug, Serialize)]
 pub struct Read {
-    /// Who read: one reader asks for what follows its last answer, in one partition.
+    /// The reader's name. Within a partition, a reader continues after its previous response.
     pub reader: String,
-    /// Whether it read for a group, and then which.
+    /// The reader's group, if any.
     pub group: Option<String>,
-    /// From where.
+    /// The partition that was read.
     pub place: Place,
-    /// Through which broker.
+    /// The broker that received the request.
     pub via: u32,
-    /// The offset asked for, unless a group's position decided.
+    /// The requested offset, or `None` if the group's committed offset determined the start.
     pub from: Option<u64>,
     /// Offsets and values.
     pub records: Vec<(u64, String)>,
-    /// When.
     pub span: Span,
 }
 
 /// One commit of a group's member.
 #[derive(Clone, Debug, Serialize)]
 pub struct Commit {
-    /// The group.
     pub group: String,
-    /// The member.
     pub member: String,
-    /// Of which partition.
+    /// The partition that the offset belongs to.
     pub place: Place,
-    /// The last finished record.
+    /// The offset of the last processed record.
     pub offset: i64,
-    /// When.
     pub span: Span,
-    /// What came of it.
     pub outcome: Outcome<()>,
 }
 
-/// A group's position as a broker told it to a member.
+/// A group's committed offset as a broker reported it to a member.
 #[derive(Clone, Debug, Serialize)]
 pub struct Standing {
-    /// The group.
     pub group: String,
-    /// Of which partition.
+    /// The partition that the offset belongs to.
     pub place: Place,
-    /// The last finished record, −1 for none.
+    /// The offset of the last processed record, or −1 for none.
     pub committed: i64,
-    /// When.
     pub span: Span,
 }
 
-/// What a worker says of a record.
+/// The result that a worker reports for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Saying {
-    /// It is finished.
+    /// The record was processed.
     Done,
-    /// It failed, and is to come again.
+    /// Processing failed, and the record should be redelivered.
     Retry,
-    /// It is hopeless.
+    /// Processing failed permanently, and the record should be dead-lettered.
     Dead,
 }
 
-/// What a worker said, and what came of it.
+/// A worker's report about a record, and the outcome of that request.
 #[derive(Clone, Debug, Serialize)]
 pub struct Said {
-    /// What.
+    /// The reported result.
     pub what: Saying,
-    /// When.
     pub span: Span,
-    /// What came of it.
     pub outcome: Outcome<()>,
 }
 
-/// One handing out of a single record.
+/// One delivery of a record to a worker.
 #[derive(Clone, Debug, Serialize)]
 pub struct Handling {
-    /// The group.
     pub group: String,
-    /// Where the record is.
+    /// The record's partition.
     pub place: Place,
-    /// Its offset.
     pub offset: u64,
-    /// Its value.
     pub value: String,
-    /// When it was taken.
+    /// The time span of the take request.
     pub taken: Span,
-    /// What its worker said, unless it fell silent.
+    /// The worker's report, or `None` if it sent none.
     pub said: Option<Said>,
 }
 
@@ -211,60 +200,57 @@ pub enum Change {
 /// One admin request. Requests about one topic are made one after the other.
 #[derive(Clone, Debug, Serialize)]
 pub struct AdminChange {
-    /// The topic.
     pub topic: String,
-    /// What to change.
     pub change: Change,
-    /// Through which broker.
+    /// The broker that received the request.
     pub via: u32,
-    /// When.
     pub span: Span,
-    /// What came of it.
     pub outcome: Outcome<()>,
 }
 
 /// A fault that was injected.
 #[derive(Clone, Debug, Serialize)]
 pub struct Fault {
-    /// What, e.g. `kill -9 broker 2 (leader)`.
+    /// A description, such as `kill -9 broker 2 (leader)`.
     pub what: String,
     /// When it began.
     pub at: Ms,
-    /// What it is called among others of its kind, e.g. `kill -9 leader`, if its cost is to be counted.
+    /// The kind under which the fault's cost is aggregated, such as `kill -9 leader`. `None` if its
+    /// cost is not measured.
     pub kind: Option<String>,
 }
 
 /// Everything seen during one run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct History {
-    /// Those of one publisher in its order.
+    /// Each publisher's publishes are in order.
     pub publishes: Vec<Publish>,
-    /// Those of one reader in its order.
+    /// Each reader's reads are in order.
     pub reads: Vec<Read>,
-    /// Those of one member in its order.
+    /// Each member's commits are in order.
     pub commits: Vec<Commit>,
-    /// Positions told.
+    /// The committed offsets that brokers reported.
     pub standings: Vec<Standing>,
-    /// Single records that were handed out.
+    /// The deliveries of records to workers.
     pub handled: Vec<Handling>,
-    /// Those of one topic in their order.
+    /// Each topic's changes are in order.
     pub changes: Vec<AdminChange>,
-    /// Brokers that were emptied and stayed so.
+    /// Brokers that were permanently drained.
     pub drained: BTreeSet<u32>,
-    /// Controller epochs, and who said to be controller in them.
+    /// Controller epochs, each with a broker that claimed to be its controller.
     pub claims: BTreeSet<(u64, u32)>,
     /// In order of time.
     pub faults: Vec<Fault>,
-    /// Records that long readers read, many times each.
+    /// The number of records that the long readers read, including repeated reads.
     pub read_again: u64,
-    /// Size of the largest write-ahead log of any broker, bytes.
+    /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,
-    /// Broken rules that an observer noticed by itself.
+    /// Violations that an observer detected during the run.
     pub noticed: Vec<check::Violation>,
 }
 
 impl History {
-    /// Takes over what another observer saw.
+    /// Adds another observer's history to this one.
     pub fn merge(&mut self, other: Self) {
         self.publishes.extend(other.publishes);
         self.reads.extend(other.reads);
@@ -289,7 +275,8 @@ impl History {
         acked.map(|publish| publish.values.len()).sum()
     }
 
-    /// Takes values that the test published itself, and looked after itself, as perhaps stored.
+    /// Records values that the test published and checked on its own, as publishes with an unknown
+    /// outcome.
     pub fn adopt(&mut self, place: &Place, values: &[&str]) {
         for value in values {
             self.publishes.push(Publish {
@@ -306,7 +293,7 @@ impl History {
     }
 }
 
-/// One partition in the end.
+/// The final state of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct PartitionEnding {
     /// The committed log of each replica.
@@ -324,28 +311,28 @@ impl PartitionEnding {
     }
 }
 
-/// One topic in the end.
+/// The final state of one topic.
 #[derive(Clone, Debug, Default)]
 pub struct TopicEnding {
     /// The number that [`Change::Mark`] wrote.
     pub mark: Option<u64>,
-    /// Who holds it.
+    /// The brokers that hold a replica.
     pub replicas: BTreeSet<u32>,
     /// Its partitions, if they were read.
     pub partitions: BTreeMap<u32, PartitionEnding>,
 }
 
-/// What is there once faults have ended and everything has settled.
+/// The cluster's final state, after all faults have ended and it has settled.
 #[derive(Clone, Debug, Default)]
 pub struct Ending {
-    /// By name, everything that exists.
+    /// All existing topics, by name.
     pub topics: BTreeMap<String, TopicEnding>,
-    /// Positions of groups that were drained: everything was read and finished.
+    /// The committed offsets of groups that have consumed all records.
     pub positions: BTreeMap<(String, Place), i64>,
 }
 
 impl Ending {
-    /// Returns the end of a single partition of a single topic.
+    /// Returns a final state that has only one partition of one topic.
     pub fn of_log(place: &Place, log: &[Stored]) -> Self {
         let partition = PartitionEnding {
             logs: BTreeMap::from([(0, log.to_vec())]),

@@ -23,10 +23,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tracing::debug;
 
-/// The field manager of what must stay when Helm takes the StatefulSet back.
+/// The field manager for the fields that must remain when Helm takes the StatefulSet back.
 const KEEPER: &str = "pubsub-operator";
 
-/// What a pass works with.
+/// The inputs of a pass.
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
     pub(super) client: &'a Client,
@@ -36,9 +36,9 @@ pub(super) struct Pass<'a> {
     pub(super) manifest: &'a Manifest,
 }
 
-/// What a pass leaves behind.
+/// The findings of a pass.
 pub(super) struct Outcome {
-    /// `None` after an action: the next pass follows at once, and reports.
+    /// `None` after an action, because the next pass follows immediately and reports the result.
     pub(super) brokers: Option<Finding>,
     pub(super) volumes: Option<Finding>,
 }
@@ -57,7 +57,7 @@ impl Outcome {
     }
 }
 
-/// Returns the calls for StatefulSets in the operator's namespace.
+/// Returns the API client for StatefulSets in the operator's namespace.
 pub(super) fn statefulsets(context: &Context) -> Api<DynamicObject> {
     let resource = ApiResource::erase::<StatefulSet>(&());
     Api::namespaced_with(
@@ -68,7 +68,8 @@ pub(super) fn statefulsets(context: &Context) -> Api<DynamicObject> {
 }
 
 impl Pass<'_> {
-    /// Brings the StatefulSet, which was `live` a moment ago, one step closer to the manifest.
+    /// Brings the StatefulSet one step closer to the manifest. `live` is its state as read a moment
+    /// ago.
     pub(super) async fn run(&self, live: Option<Value>) -> anyhow::Result<Outcome> {
         let Some(mut live) = live else {
             self.create().await?;
@@ -108,7 +109,7 @@ impl Pass<'_> {
             ..Seen::default()
         };
 
-        // Growing and stopping must not wait for brokers.
+        // Scaling up and stopping must not wait for the brokers to respond.
         let mut cluster = None;
         if (1..=replicas).contains(&self.manifest.wanted.brokers) {
             let observed = self.observe_brokers(&mut seen).await;
@@ -182,7 +183,7 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Takes a step, and returns a finding if it was no action.
+    /// Performs a step. Returns a finding only if the step was not an action.
     async fn perform(
         &self,
         step: Step,
@@ -250,7 +251,7 @@ impl Pass<'_> {
                 )
             }
             Step::Forget(id) => match cluster()?.forget(id).await {
-                // Its session has not ended yet.
+                // The broker's session has not ended yet.
                 Err(error) if error.code() == Some(ErrorCode::Conflict) => {
                     return found(Phase::Progressing, "Stopping", error.to_string());
                 }
@@ -267,7 +268,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Fails unless a broker is drained. The list of brokers may come from one that lags; a drain is answered by the controller.
+    /// Fails unless a broker is drained. It checks with a drain request, which the controller
+    /// handles, because the list of brokers may come from a lagging broker.
     async fn confirm_empty(cluster: &Cluster, id: u32, may_be_unknown: bool) -> anyhow::Result<()> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),
@@ -368,7 +370,8 @@ impl Pass<'_> {
     /// Deletes the StatefulSet and leaves its pods running. The next pass creates one with the new claim template, which adopts them.
     async fn delete_without_pods(&self, live: &Value) -> anyhow::Result<()> {
         let api = statefulsets(self.context);
-        // Kubernetes validates an object before it finds that the name is taken.
+        // A dry run validates the new StatefulSet, because Kubernetes validates an object before it
+        // checks whether the name is taken.
         let successor = serde_json::from_value(self.manifest.create(1, None))?;
         match api
             .create(

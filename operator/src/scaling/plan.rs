@@ -1,28 +1,30 @@
-//! The next step towards the wanted number of brokers.
+//! Plans the next step towards the wanted number of brokers.
 //!
-//! A step follows from what can be observed, so an operator that is killed at any point is continued by the next one. A broker is
-//! removed in this order: drain it, stop it, delete its claim, forget it. The claim goes while the cluster still lists the broker as
-//! drained, because that entry is the only proof that the volume holds nothing.
+//! Each step depends only on observable state, so if the operator is killed at any point, the next
+//! one continues. A broker is removed in this order: drain it, stop it, delete its claim, forget
+//! it. The claim is deleted while the cluster still lists the broker as drained, because that entry
+//! is the only proof that the volume holds nothing.
 
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::collections::BTreeSet;
 
-/// Replicas of an internal topic. A drain that leaves fewer live brokers lowers them, and `min_isr` with them.
+/// The replication factor of internal topics. A drain that leaves fewer live brokers lowers it, and
+/// `min_isr` with it.
 const INTERNAL_REPLICAS: u32 = 3;
 
 /// The reason for refusals that are caused by a second cluster.
 pub(super) const OTHER_CLUSTER: &str = "OtherCluster";
 
-/// What the chart asks for.
+/// The configuration from the chart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted {
     /// 0 stops all brokers, and removes none.
     pub(super) brokers: u32,
-    /// Brokers up to this id are voters, also while one of them waits to regain its vote.
+    /// Brokers up to this id count as voters, even while one of them waits to regain its vote.
     pub(super) founders: u32,
 }
 
-/// What exists. All numbers in sets are broker ids.
+/// The observed state. All numbers in sets are broker ids.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     /// The StatefulSet's replica count.
@@ -40,7 +42,8 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Returns whether more pods are ready than the cluster has brokers. A ready broker is registered, so these are in another cluster.
+    /// Returns whether more pods are ready than the cluster has brokers. A ready broker is
+    /// registered, so the extra pods belong to another cluster.
     pub(super) fn has_unlisted_brokers(&self) -> bool {
         let ready = usize::try_from(self.ready).unwrap_or(usize::MAX);
         self.brokers
@@ -58,9 +61,9 @@ pub(super) enum Step {
     CancelDrain(u32),
     DeleteClaim(u32),
     Forget(u32),
-    /// Others are at work: a reason and a message.
+    /// Wait for Kubernetes or the brokers. Holds a reason and a message.
     Wait(&'static str, String),
-    /// A person must change something: a reason and a message.
+    /// Manual intervention is needed. Holds a reason and a message.
     Refuse(&'static str, String),
     Done,
 }
@@ -104,7 +107,8 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
         );
         return Step::Refuse(OTHER_CLUSTER, message);
     }
-    // It was stopped without a drain, or joined just before it was stopped. Its volume may have a partition's only replica.
+    // Matches a broker that was stopped without a drain, or that joined just before it was stopped.
+    // Its volume may have a partition's only replica.
     let is_missed = |broker: &&BrokerDescription| {
         id(broker) > seen.replicas
             && (broker.holds > 0 || broker.voter)
@@ -121,7 +125,7 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     let (staying, leaving): (Vec<_>, Vec<_>) = brokers
         .iter()
         .partition(|broker| id(broker) <= wanted.brokers);
-    // A voter's drain was started by a person.
+    // A voter's drain was started manually, so it is not cancelled.
     if let Some(broker) = staying
         .iter()
         .find(|broker| broker.draining && id(broker) > voters)
@@ -151,7 +155,8 @@ fn id(broker: &BrokerDescription) -> u32 {
     broker.broker_id.0
 }
 
-/// Returns why the cluster cannot shrink that far. It then does not shrink at all.
+/// Returns why the cluster cannot shrink to `wanted` brokers. In that case it does not shrink at
+/// all.
 fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen) -> Option<Step> {
     if wanted < voters {
         let message = format!(
@@ -193,7 +198,8 @@ fn too_few_stay(
 }
 
 fn remove(wanted: u32, leaving: &[&BrokerDescription], seen: &Seen) -> Step {
-    // All drains start before any is waited for, or replicas would move to the next broker that leaves.
+    // Start all drains before waiting for any. Otherwise replicas could move to another broker that
+    // is about to leave.
     if let Some(broker) = leaving.iter().rev().find(|broker| !broker.draining) {
         return Step::Drain(id(broker));
     }

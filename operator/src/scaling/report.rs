@@ -13,12 +13,12 @@ use tracing::{debug, info, warn};
 /// Kubernetes refuses events with a note above 1 kB.
 const MESSAGE_BYTES_MAX: usize = 900;
 
-/// How far the operator is, from best to worst.
+/// The progress of scaling, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Ready,
     Progressing,
-    /// It cannot continue without a person.
+    /// Scaling cannot continue without manual intervention.
     Blocked,
 }
 
@@ -86,7 +86,7 @@ impl<'a> Report<'a> {
         Ok(())
     }
 
-    /// Announces something that the operator has done.
+    /// Reports an action of the operator in an event and in the log.
     pub(super) async fn did(&self, reason: &'static str, message: String) {
         self.publish(&Finding::new(Phase::Progressing, reason, message))
             .await;
@@ -139,7 +139,8 @@ impl<'a> Report<'a> {
             .scaling_blocked
             .set(i64::from(phase == Phase::Blocked));
         let before = self.status.data.clone().unwrap_or_default();
-        // Unlike the phase, this cannot be mistaken for the result of an earlier upgrade with another count.
+        // Unlike the phase, `readyBrokers` cannot be mistaken for the result of an earlier upgrade
+        // with a different count.
         let ready = wanted
             .filter(|_| brokers.phase == Phase::Ready)
             .map(|count| count.to_string());
@@ -168,7 +169,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Returns the calls for ConfigMaps in the operator's namespace.
+/// Returns the API client for ConfigMaps in the operator's namespace.
 pub(super) fn maps(context: &Context) -> Api<ConfigMap> {
     Api::namespaced(context.kube.clone(), &context.config.place.namespace)
 }

@@ -1,4 +1,4 @@
-//! What the size of a broker's claim calls for.
+//! Compares the size of a broker's claim with the wanted size.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     Fits,
-    /// It requests more, and Kubernetes cannot shrink a volume.
+    /// The claim requests more, and Kubernetes cannot shrink a volume.
     Larger,
-    /// It requests less.
+    /// The claim requests less.
     TooSmall,
-    /// Kubernetes has yet to bind or expand it.
+    /// Kubernetes has yet to bind or expand the claim.
     Pending(String),
-    /// The storage has given up expanding it.
+    /// The expansion has permanently failed.
     Failed(String),
 }
 

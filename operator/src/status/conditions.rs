@@ -1,4 +1,5 @@
-//! One verdict for each condition. Every condition says what is, for the reason that is nearest to what a person can do.
+//! Computes a verdict for each condition. Each reports the current state, with the reason that is
+//! most actionable for a user.
 
 use super::topic::{in_sync, worst};
 use super::{Outcome, Seen, TYPES};
@@ -79,7 +80,7 @@ fn accepted(seen: &Seen<'_>) -> Verdict {
         .map(|owner| owner.uid);
     match seen.outcome {
         Outcome::Refused(why, message) => verdict(FALSE, objection(*why), message),
-        // Whether this cluster can do what is declared, only its brokers tell.
+        // Only the brokers can determine whether this cluster supports the spec.
         Outcome::Unreachable(message) => verdict(UNKNOWN, "BrokersUnreachable", message),
         Outcome::NoController(message) => verdict(UNKNOWN, NO_CONTROLLER, message),
         Outcome::Abandoned(message) => verdict(UNKNOWN, NO_OPERATOR, message),
@@ -117,7 +118,8 @@ fn programmed(outcome: &Outcome) -> Verdict {
     }
 }
 
-/// Returns the topic if there is one and it is this object's; else the verdict on all that would be said about it.
+/// Returns the topic if it exists and belongs to this object. Otherwise returns the verdict for all
+/// conditions that describe the topic.
 fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
     let topic = seen.observed.and_then(|observed| observed.topic.as_ref());
     let blind = seen.observed.is_some_and(|observed| !observed.controller);
@@ -133,7 +135,7 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
             ),
             _,
         ) => Err(verdict(FALSE, objection(*why), message)),
-        // Only a controller finds out which brokers are gone.
+        // Only a controller detects which brokers are down.
         _ if blind => Err(verdict(
             UNKNOWN,
             NO_CONTROLLER,
@@ -256,7 +258,8 @@ fn replicated(topic: &TopicDescription) -> Verdict {
     }
 }
 
-/// Says what the first condition says that is not `True`; a plain no goes before a doubt.
+/// Derives `Ready` from the first condition that is not `True`. `False` takes precedence over
+/// `Unknown`.
 fn ready(outcome: &Outcome, conditions: [&Verdict; 3], observed: Option<&Observed>) -> Verdict {
     match outcome {
         Outcome::Deleting(message) => return verdict(FALSE, "Deleting", message),

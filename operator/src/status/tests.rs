@@ -240,7 +240,7 @@ fn a_topic_is_available_while_every_partition_has_a_leader_and_enough_replicas()
         available(|topic| topic.partitions[1].isr.truncate(1)),
         pair("False", "BelowMinISR")
     );
-    // An ISR that has come down to its minimum keeps who is gone.
+    // An ISR at its minimum size keeps members that are down.
     let one_is_gone = |topic: &mut TopicDescription| {
         topic.partitions[1].isr.truncate(2);
         topic

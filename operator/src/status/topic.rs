@@ -1,4 +1,4 @@
-//! A topic as the brokers describe it, in the words of the status.
+//! Converts the brokers' description of a topic to status fields.
 
 use crate::crd::{PartitionStatus, STATUS_PARTITIONS_MAX, TopicStatus};
 use pubsub_core::ids::BrokerId;
@@ -36,19 +36,19 @@ pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
     }
 }
 
-/// Returns in-sync replicas and replicas of the partition that misses most of what was asked for.
+/// Returns the number of in-sync replicas and of replicas for the least replicated partition.
 pub(super) fn worst(topic: &TopicDescription) -> Option<(usize, usize)> {
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     let sizes = topic.partitions.iter().map(|partition| {
         let in_sync = in_sync(topic, partition).count();
-        // Fewer replicas than asked for is as bad as replicas that are not in sync.
+        // Missing replicas count the same as replicas that are out of sync.
         (in_sync, partition.replicas.len().max(wanted))
     });
     sizes.min_by_key(|(isr, replicas)| (*isr, std::cmp::Reverse(*replicas)))
 }
 
-/// Returns the in-sync replicas of a partition whose brokers are up. The brokers never let the ISR fall below its minimum: a
-/// member that is gone stays in it then, and writes wait for it.
+/// Returns the in-sync replicas of a partition whose brokers are up. The brokers never shrink the
+/// ISR below its minimum. A member that is down then stays in the ISR, and writes wait for it.
 pub(super) fn in_sync<'a>(
     topic: &'a TopicDescription,
     partition: &'a PartitionDescription,

@@ -1,4 +1,5 @@
-//! Which group and topics a `Subscription` means on the brokers, and whether its namespace may use them. Pure.
+//! Resolves a `Subscription` to a group and topics on the brokers, and checks that its namespace
+//! may use them. Pure.
 
 use super::status::{Group, Outcome};
 use crate::controller::objects::Key;
@@ -10,7 +11,7 @@ use pubsub_core::wire::admin::TopicDescription;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What all objects are planned against.
+/// The state that all objects are planned against.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) tenancy: Arc<Tenancy>,
@@ -29,7 +30,8 @@ pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
         .filter(|named| Some(*named) != object.metadata.namespace.as_deref())
 }
 
-/// Returns an object's group. One that the status names is kept whatever the prefix is now, because it holds the progress.
+/// Returns an object's group. A group that the status already names is kept even if the prefix has
+/// changed, because it holds the progress.
 pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, Outcome> {
     let namespace = Key::of(object).namespace;
     let with = |prefix: &str| Group {
@@ -38,7 +40,7 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
-        // A group without the prefix may be another team's on another team's topic.
+        // On another team's topic, a group without the prefix may belong to that team.
         (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
             .then_some(group)
     });
@@ -70,11 +72,12 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
 }
 
 impl Known {
-    /// Sorts the brokers' topics by their owners. A tenant can forge the owner of its own topics, to receive another team's dead
-    /// letters, so an owner outside a topic's tenant does not count.
+    /// Indexes the brokers' topics by their owners. A tenant can forge the owner of its own topics
+    /// to receive another team's dead letters, so an owner outside a topic's tenant is ignored.
     ///
-    /// Several topics can name the same object, because a topic may keep the owner that an earlier object of that name wrote. Those
-    /// whose owner no other tenant can have written come first, and then that of the newest object.
+    /// Several topics can name the same object, because a topic may keep the owner that an earlier
+    /// object of that name wrote. Topics whose owner no other tenant could have written have
+    /// priority, followed by the topic of the newest object.
     pub(super) fn new(
         tenancy: Arc<Tenancy>,
         topics: Vec<TopicDescription>,
@@ -164,14 +167,15 @@ impl Known {
         })
     }
 
-    /// Returns whether a grant lets a service account of a namespace read a topic. Whoever may edit a namespace can use all of them.
+    /// Returns whether a grant lets any service account of a namespace read a topic. A user who may
+    /// edit a namespace can use all of its service accounts.
     fn lets_read(&self, grant: &GrantSpec, namespace: &str, topic: &str) -> bool {
         let is_member = |account: &String| {
             account
                 .split_once('/')
                 .is_some_and(|(of, _)| of == namespace)
         };
-        // `a.dead` starts with the prefix `a.`, but is not that tenant's to grant.
+        // `a.dead` starts with the prefix `a.`, but that tenant may not grant access to it.
         let intrudes = |pattern: &str| {
             let mut prefixes = self.tenancy.tenants.values().flatten();
             prefixes.any(|prefix| {

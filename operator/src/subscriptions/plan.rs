@@ -1,4 +1,4 @@
-//! What a `Subscription` asks of the brokers, and what their answers mean. Pure.
+//! Builds the broker requests for a `Subscription`, and interprets the responses. Pure.
 
 use super::names::{self, Known};
 use super::status::{Group, Outcome, Progress};
@@ -16,22 +16,23 @@ use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::work::{DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use std::collections::BTreeMap;
 
-/// What an object declares, in the brokers' terms.
+/// An object's spec in the brokers' terms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// The group.
     pub(super) group: Group,
-    /// All settings: what is left out of a spec is the default also if it was something else before, except for `paused`.
+    /// All settings. A setting that the spec omits is reset to its default, except for `paused`.
     pub(super) settings: WorkSettings,
     /// How many partitions the topic has.
     pub(super) partitions: usize,
 }
 
-/// What two objects can't both have: their namespace, the Topic's namespace and name, and the group.
+/// The key on which two objects conflict: their namespace, the Topic's namespace and name, and the
+/// group.
 type Claim = (String, Option<String>, String, String);
 
-/// Which object says how a group takes from a topic, where several want to: the older one, and of two of one second the first by
-/// name. Two namespaces share a topic only with different prefixes for their groups.
+/// The object that configures each group and topic when several compete. The oldest wins, and ties
+/// within one second go by name. Two namespaces can share a topic only with different prefixes for
+/// their groups.
 #[derive(Debug, Default)]
 pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
@@ -46,7 +47,7 @@ fn place(object: &Subscription, group: &Group) -> Claim {
 }
 
 impl Firsts {
-    /// Looks at all objects that stay.
+    /// Finds the winners among the objects that are not being deleted.
     pub(super) fn of<'a>(
         objects: impl Iterator<Item = &'a Subscription>,
         tenancy: &Tenancy,
@@ -68,14 +69,14 @@ impl Firsts {
         Self(firsts)
     }
 
-    /// Returns the name of the object that goes before this one.
+    /// Returns the name of the object that has priority over this one, if any.
     fn before(&self, object: &Subscription, group: &Group) -> Option<&str> {
         let (_, first) = self.0.get(&place(object, group))?;
         (*first != Key::of(object).name).then_some(first)
     }
 }
 
-/// Returns what is to be asked of the brokers for an object, or why nothing is.
+/// Returns the settings to apply for an object, or why none are applied.
 pub(super) fn plan(
     object: &Subscription,
     firsts: &Firsts,
@@ -96,7 +97,7 @@ pub(super) fn plan(
         .as_deref()
         .map(|name| known.own_topic(object, name))
         .transpose()?;
-    // The schema lets through only a few that are none, such as 0s1ms.
+    // The schema admits only a few invalid durations, such as `0s1ms`.
     let ack_wait_ms = amount::milliseconds(&spec.ack_wait).ok_or_else(|| {
         let text = format!(
             "ackWait {:?} is not a valid duration; use a value such as 30s",
@@ -153,7 +154,7 @@ fn delay_ms(field: &str, text: &str) -> Result<u64, Outcome> {
 }
 
 impl Wanted {
-    /// Returns how the group takes from the topic, if it is as declared.
+    /// Returns the group's status for the topic if its settings match the spec.
     pub(super) fn met_by(&self, group: Option<&GroupStatus>) -> Option<WorkStatus> {
         let wanted = &self.settings;
         let found = group?.work.iter().find(|work| work.topic == wanted.topic)?;
@@ -170,8 +171,8 @@ impl Wanted {
         (same == *wanted && found.dead_letter_topic == dead_letters).then(|| found.clone())
     }
 
-    /// Returns the request that applies the settings. It names the default of a newer setting only to undo another value,
-    /// because older brokers reject the field.
+    /// Returns the request that applies the settings. It includes the default of a newer setting
+    /// only to undo another value, because older brokers reject the field.
     pub(super) fn request(&self, group: Option<&GroupStatus>) -> WorkSettings {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);
@@ -194,7 +195,8 @@ impl Wanted {
         request
     }
 
-    /// Returns whether it takes the ends of partitions to know what is unfinished: the group has no position in some.
+    /// Returns whether the partitions' end offsets are needed to count unfinished records, because
+    /// the group has no committed offset in some partitions.
     pub(super) fn needs_ends(&self, group: Option<&GroupStatus>) -> bool {
         let known = group.into_iter().flat_map(|group| &group.partitions);
         let known = known
@@ -203,7 +205,8 @@ impl Wanted {
         known < self.partitions
     }
 
-    /// Returns how far the group is. `ends` is the topic with the ends of its partitions, if they were needed and told.
+    /// Returns the group's progress. `ends` is the topic with its partitions' end offsets, if they
+    /// were requested.
     pub(super) fn progress(
         &self,
         group: Option<&GroupStatus>,
@@ -247,9 +250,10 @@ impl Wanted {
     }
 }
 
-/// Returns what it means that the brokers did not do what they were asked for.
+/// Converts a failed broker request to an outcome.
 pub(super) fn failed(error: &CallError) -> Outcome {
-    // It says the same each time: a message that counted tries would make each of them a write.
+    // The message is the same every time. One that counted attempts would cause a status write for
+    // each attempt.
     let away = "the brokers do not respond for this group: check `kubectl get pods`, and if they are running, the operator's log";
     let Some(problem) = error.problem() else {
         return Outcome::Unknown("BrokersUnreachable", away.to_owned());
@@ -260,7 +264,8 @@ pub(super) fn failed(error: &CallError) -> Outcome {
                 "the topic no longer exists on the brokers; wait until its Topic is ready again";
             Outcome::Refused("TopicMissing", text.to_owned())
         }
-        // What an older broker says itself, and what a new one says about others.
+        // An older broker returns the first two codes itself. A newer broker returns `Unsupported`
+        // while older ones remain.
         ErrorCode::MethodNotAllowed | ErrorCode::RouteNotFound | ErrorCode::Unsupported => {
             let text = "a broker of an older release does not support these settings: upgrade all brokers and wait ten minutes";
             Outcome::Refused("OlderBroker", text.to_owned())

@@ -1,4 +1,5 @@
-//! What the status of a `Subscription` says: a pure function of what came of a look, and of the status before.
+//! Computes the status of a `Subscription` as a pure function of a pass's outcome and the previous
+//! status.
 
 use crate::crd::subscription::{Subscription, SubscriptionStatus};
 use crate::status::{updated, whole_seconds};
@@ -15,42 +16,43 @@ pub(super) struct Group {
     pub(super) prefix: String,
 }
 
-/// How often counts of one object are written at most.
+/// The minimum interval between status writes that only update an object's counts.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
-/// How old the time of an observation may become in a status that says nothing else that is new.
+/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
-/// What came of a look.
+/// The outcome of a pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The group takes records as declared.
     Taking(Progress),
-    /// It would, but members of the group read the topic in order, and it is done in one way at a time.
+    /// The settings are applied, but members of the group poll the topic in order. A group cannot
+    /// use both modes at once.
     Polled(Progress),
-    /// Somebody must do something first: why in a word, and what.
+    /// Manual intervention is needed. Holds a reason and a message.
     Refused(&'static str, String),
-    /// Nobody can tell: why in a word, and what to do.
+    /// The state is unknown. Holds a reason and a message.
     Unknown(&'static str, String),
 }
 
-/// How far a group is with a topic.
+/// A group's progress in a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// The group at the brokers.
+    /// The group on the brokers.
     pub(super) group: Group,
-    /// The topic at the brokers.
+    /// The topic's name on the brokers.
     pub(super) topic: String,
-    /// Where hopeless records go.
+    /// The topic that receives permanently failed records.
     pub(super) dead_letter_topic: String,
     /// The total lag, if all partitions are known.
     pub(super) unfinished: Option<u64>,
     /// Whether delivery is paused.
     pub(super) paused: bool,
-    /// Records with workers.
+    /// Records in flight at workers.
     pub(super) out: u64,
-    /// Records that wait to be tried again.
+    /// Records that are waiting for a retry.
     pub(super) retries: u64,
-    /// Workers that wait.
+    /// Workers that are waiting for records.
     pub(super) waiting_workers: u64,
     /// Records that the filter skipped.
     pub(super) filtered: u64,
@@ -80,7 +82,7 @@ impl Outcome {
         }
     }
 
-    /// Returns whether the brokers said something.
+    /// Returns whether the outcome is based on a response from the brokers.
     pub(super) fn is_observed(&self) -> bool {
         !matches!(self, Self::Unknown(..))
     }
@@ -117,14 +119,14 @@ pub(super) fn status(
                 .then(|| count(at.skipped_dead_letters)),
             ..SubscriptionStatus::default()
         },
-        // Figures of a group that is another object's, or of a topic that is gone, are not this one's.
-        // The group's name stays, because it leads back to the progress.
+        // Drop the figures, because the group belongs to another object or the topic is gone. Keep
+        // the group's name, because the progress is stored under it.
         Outcome::Refused(..) => SubscriptionStatus {
             group: before.group.clone(),
             group_prefix: before.group_prefix.clone(),
             ..SubscriptionStatus::default()
         },
-        // What was seen last is better than nothing; the condition says that it is old.
+        // Keep the last observation. The condition shows that it is stale.
         Outcome::Unknown(..) => before.clone(),
     };
     SubscriptionStatus {
@@ -143,8 +145,8 @@ fn count(records: u64) -> i64 {
     i64::try_from(records).unwrap_or(i64::MAX)
 }
 
-/// Returns whether the object's status still holds although this look observed nothing: it is about the present spec, and was
-/// observed no longer ago than `age_max`.
+/// Returns whether the object's status is still valid although this pass observed nothing. It must
+/// describe the current generation, and be based on an observation younger than `age_max`.
 pub(super) fn still_holds(
     object: &Subscription,
     outcome: &Outcome,
@@ -159,7 +161,8 @@ pub(super) fn still_holds(
     !outcome.is_observed() && present && observed_ago.is_some_and(|ago| ago < age_max)
 }
 
-/// Returns whether a status is to be written now. What somebody may be waiting for is written at once, the rest now and then.
+/// Returns whether a status should be written now. Changes that a user may be waiting for are
+/// written immediately, and others periodically.
 pub(super) fn is_due(
     before: Option<&SubscriptionStatus>,
     now: &SubscriptionStatus,

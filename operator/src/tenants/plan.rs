@@ -1,4 +1,4 @@
-//! What a `Tenant` asks of the brokers, and what its status says. Pure.
+//! Builds the broker request for a `Tenant`, and computes its status. Pure.
 
 use crate::crd::ByteSize;
 use crate::crd::tenant::{Amounts, Tenant, TenantStatus};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The owner of the brokers' tenants that the operator manages.
 pub(super) const OWNER: &str = "pubsub-operator";
-/// How old the time of an observation may become in a status that has nothing else new.
+/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
 /// What to do for an object.
@@ -33,7 +33,7 @@ pub(super) enum Plan {
 pub(super) enum Verdict {
     /// The brokers enforce the spec.
     InForce(TenantDescription),
-    /// They do not. `kept` is an earlier version that they still enforce.
+    /// The brokers do not enforce the spec. `kept` is an earlier version that they still enforce.
     Refused {
         reason: &'static str,
         message: String,
@@ -245,7 +245,8 @@ fn amounts(numbers: [Option<u64>; 5]) -> Amounts {
     }
 }
 
-/// Rates are left out: a single sample says little about them.
+/// Returns the `QuotaReached` condition. Rate quotas are excluded, because a single sample says
+/// little about them.
 fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
     let quotas = ["storedBytes", "partitions", "connections"]
         .into_iter()

@@ -1,7 +1,9 @@
-//! The classic Bully algorithm with metadata where the higher version wins: without epochs and majorities.
+//! A model of the classic Bully algorithm, without epochs or majorities, in which the metadata with
+//! the higher version wins.
 //!
-//! The world is friendly: failures are noticed at once and rightly, nothing is lost, and the only fault is one clean cut
-//! that isolates the highest id and heals. It must be refuted all the same. Source: Garcia-Molina 1982.
+//! The assumptions are generous: failures are detected immediately and correctly, no message is
+//! lost, and the only fault is one clean network partition that isolates the highest id and then
+//! heals. The checker must still refute the algorithm. Source: Garcia-Molina 1982.
 
 use stateright::{Model, Property};
 
@@ -9,14 +11,14 @@ const BROKERS: usize = 3;
 const HIGHEST: usize = BROKERS - 1;
 const TOPICS: u8 = 3;
 
-/// What every broker believes.
+/// Each broker's view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub cut: bool,
     pub was_cut: bool,
     pub controller: [usize; BROKERS],
     pub version: [u8; BROKERS],
-    /// Topics that each knows, one bit each.
+    /// The topics that each broker knows, as a bit set.
     pub topics: [u8; BROKERS],
     /// Topics whose creation was confirmed.
     pub confirmed: u8,
@@ -41,7 +43,7 @@ fn reaches(state: &State, one: usize, other: usize) -> bool {
     !state.cut || (one == HIGHEST) == (other == HIGHEST)
 }
 
-/// The highest id within reach tells everybody within reach that it is controller.
+/// The highest reachable id announces itself as controller to all brokers that it can reach.
 fn elect(state: &mut State, by: usize) {
     let highest = (0..BROKERS)
         .rev()

@@ -1,4 +1,4 @@
-//! Every check: a rule set, its bounds, and what must come of it.
+//! The list of checks, each with a rule set, bounds and an expected result.
 
 use crate::bully::Bully;
 use crate::election::{Election, Rule};
@@ -6,14 +6,14 @@ use crate::explore::{Outcome, every_state, walks};
 use crate::replication::{self, Replication};
 use std::time::Instant;
 
-/// What must come of a check.
+/// The expected result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {
-    /// Nothing is broken, and the model committed in several epochs.
+    /// No property is violated, and the model committed in several epochs.
     HoldsAndCommits,
-    /// Nothing is broken; the bounds are too small for commits in several epochs.
+    /// No property is violated. The bounds are too small for commits in several epochs.
     Holds,
-    /// A property is broken.
+    /// A property is violated.
     Refuted,
 }
 
@@ -27,7 +27,7 @@ enum Search {
 #[derive(Clone, Copy, Debug)]
 enum Way {
     EveryState,
-    /// So many random steps.
+    /// Random walks with this many steps in total.
     Walks(u64),
 }
 
@@ -36,14 +36,13 @@ enum Way {
 pub struct Check {
     /// Model and weakened rule.
     pub name: &'static str,
-    /// What must come of it.
     pub expect: Expect,
     /// Cheap enough for an unoptimised build.
     pub quick: bool,
     search: Search,
 }
 
-/// Steps of one random walk.
+/// The maximum number of steps in one random walk.
 const DEPTH: u32 = 400;
 
 impl Check {
@@ -98,7 +97,8 @@ impl Check {
         }
     }
 
-    /// Runs the check, tells its line, and returns whether it came out as expected.
+    /// Runs the check, passes a summary line to `tell`, and returns whether the result was as
+    /// expected.
     pub fn run(&self, tell: impl FnOnce(String)) -> bool {
         let began = Instant::now();
         let outcome = self.explore(2);
@@ -124,7 +124,7 @@ impl Check {
         good
     }
 
-    /// Returns the steps that refute the rule set, one a line.
+    /// Returns the steps that refute the rule set, one per line.
     pub fn trace(&self) -> String {
         match self.explore(1).broken {
             Some((law, steps)) => format!("{}\nnot \"{law}\"", steps.join("\n")),
@@ -141,7 +141,8 @@ fn elects_walking(name: &'static str, expect: Expect, model: Election, steps: u6
     Check::new(name, expect, Search::Election(model, Way::Walks(steps)))
 }
 
-/// Volumes 0 to 2 vote; 3 is empty and bears the id of 2, which it is to replace: removed first, then added.
+/// Volumes 0 to 2 are voters. Volume 3 is empty, has the broker id of volume 2, and replaces it in
+/// two changes: a removal, then an addition.
 fn replacement(rule: Rule, epochs: u8, versions: usize) -> Election {
     let one_step = rule == Rule::VoterReplacedInOneStep;
     let changes = if one_step {
@@ -157,7 +158,8 @@ fn replacement(rule: Rule, epochs: u8, versions: usize) -> Election {
     }
 }
 
-/// Nobody has an image; volumes 2 and 3 bear one id, as when a broker's volume is replaced during the first start.
+/// No volume has an image. Volumes 2 and 3 share a broker id, as when a broker's volume is replaced
+/// during the first start.
 fn founding(rule: Rule) -> Election {
     Election {
         ids: vec![0, 1, 2, 2],

@@ -1,8 +1,9 @@
-//! The election and the register of metadata, as `core/src/control` does them.
+//! A model of the election and the metadata register in `core/src/control`.
 //!
-//! Messages are kept for ever and may be delivered at any time, any number of times: that covers loss, delay, repetition
-//! and reordering. A claim may begin at any moment, so what only postpones claims (ELECTION, leases, the order of ids)
-//! is left out. An image is the chain of changes that made it. Sources: Viewstamped Replication, CASPaxos.
+//! Messages are kept forever and may be delivered at any time, any number of times. That covers
+//! loss, delay, duplication and reordering. A claim may begin at any moment, so mechanisms that
+//! only postpone claims (ELECTION, leases, the order of ids) are omitted. An image is modeled as
+//! the chain of changes that produced it. Sources: Viewstamped Replication, CASPaxos.
 
 pub use self::state::*;
 use stateright::{Model, Property};
@@ -29,13 +30,14 @@ pub enum Rule {
     WithoutF1,
     /// An accepted image does not bind the vote (F2), but still ends a candidacy of its epoch (F1).
     WithoutF2,
-    /// A promise names a volume instead of a broker id.
+    /// A promise is made to a broker id instead of a volume.
     PromiseNamesBroker,
-    /// An older copy is refused promises, but accepts images.
+    /// A rolled-back volume makes no promises, but accepts images.
     RolledBackAccepts,
-    /// An older copy promises and accepts nothing, but stands.
+    /// A rolled-back volume makes no promises and accepts no images, but can be a candidate.
     RolledBackStands,
-    /// The copy is of the present run: its `boot` is not lower than the registered one, and nothing notices.
+    /// The rolled-back copy is from the current run. Its `boot` is not lower than the registered
+    /// one, so the rollback is not detected.
     RolledBackUnnoticed,
 }
 
@@ -45,9 +47,9 @@ pub struct Election {
     pub rule: Rule,
     /// Broker id of each volume.
     pub ids: Vec<u8>,
-    /// First voters.
+    /// The initial voters.
     pub voters: Volumes,
-    /// There is no image yet: every broker id has to promise.
+    /// Whether there is no image yet, in which case every broker id has to promise.
     pub founding: bool,
     pub epochs: u8,
     pub versions: usize,
@@ -56,7 +58,8 @@ pub struct Election {
     pub rollbacks: u8,
     /// Voter sets that a controller may propose.
     pub changes: Vec<Volumes>,
-    /// Claims take an epoch that nobody claimed: deeper searches at the same cost.
+    /// Whether each claim uses an epoch that was never claimed, which allows deeper searches at the
+    /// same cost.
     pub fresh_epochs: bool,
 }
 
@@ -73,7 +76,7 @@ fn is_majority(of: Volumes, set: Volumes) -> bool {
 }
 
 impl Election {
-    /// Returns a rule set for that many voters, without faults.
+    /// Returns a rule set for `count` voters, without faults.
     pub fn new(rule: Rule, count: u8, epochs: u8, versions: usize) -> Self {
         Self {
             rule,
@@ -98,7 +101,7 @@ impl Election {
         image.last().map_or(self.voters, |change| change.voters)
     }
 
-    /// Returns whom a promise to that volume names.
+    /// Returns the identity that a promise to this volume records.
     fn name(&self, volume: Volume) -> u8 {
         if self.is(Rule::PromiseNamesBroker) {
             self.ids[usize::from(volume)]
@@ -115,7 +118,7 @@ impl Election {
         }
     }
 
-    /// Only volumes that an image names vote, and none that was put back in time.
+    /// A volume may vote only if an image names it and it was not rolled back.
     fn may_promise(&self, voter: &Voter) -> bool {
         (!voter.lost || self.is(Rule::AmnesiacVoter))
             && (!voter.rolled_back || self.is(Rule::RolledBackUnnoticed))
@@ -237,7 +240,8 @@ impl Election {
         Some(())
     }
 
-    /// A claim names the volume that it expects (`expect_storage`); a candidate repeats it to the voters of its image.
+    /// A claim names the volume that it expects (`expect_storage`). A candidate resends the claim
+    /// to the voters of its image.
     fn is_asked(&self, state: &State, from: Volume, voters: Volumes, to: Volume) -> bool {
         let claimant = &state.voters[usize::from(from)];
         let again = matches!(claimant.role, Role::Claiming { .. });
@@ -333,7 +337,8 @@ impl Election {
         Some(())
     }
 
-    /// The answer names a place, not a content: what counts is that the proposal in flight is at that place.
+    /// The response identifies the image by its position, not its content. It counts if the
+    /// proposal in flight has that position.
     fn on_accepted(
         &self,
         state: &mut State,

@@ -1,27 +1,28 @@
-//! Ways through a model: every state, breadth first, or long random walks whose finds are cut to the steps that matter.
+//! Search strategies for a model: an exhaustive breadth-first search, or long random walks whose
+//! counterexamples are minimized.
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-/// Longest search, in seconds. What is not finished by then does not count as checked.
+/// The time limit for a search. A search that exceeds it does not count as checked.
 const SEARCH_SECONDS_MAX: u64 = 100;
 
 /// What a search found.
 #[derive(Debug)]
 pub struct Outcome {
-    /// How much was looked at.
+    /// A description of how much was explored.
     pub explored: String,
-    /// A broken property, and the steps that break it.
+    /// A violated property, and the steps that violate it.
     pub broken: Option<(&'static str, Vec<String>)>,
-    /// Everything that was to be looked at was.
+    /// Whether the search completed.
     pub finished: bool,
-    /// The model did what it must be able to do.
+    /// Whether the model reached its goal states.
     pub reached: bool,
 }
 
-/// Looks at every state. With one thread, a trace is a shortest one.
+/// Explores every state. With one thread, a counterexample is as short as possible.
 pub fn every_state<M>(model: M, threads: usize) -> Outcome
 where
     M: Model + Send + Sync + 'static,
@@ -71,7 +72,8 @@ fn laws<M: Model>(model: &M) -> Vec<Property<M>> {
     model.properties().into_iter().filter(always).collect()
 }
 
-/// Walks at random, always the same way: so many steps in all, so many at most from the first state.
+/// Runs random walks with a fixed seed, for `steps_max` steps in total and at most `depth` steps
+/// per walk.
 ///
 /// stateright's own random search can't rebuild the paths that it finds in these models.
 pub fn walks<M>(model: &M, steps_max: u64, depth: u32) -> Outcome
@@ -137,7 +139,7 @@ where
     Some((step.clone(), model.next_state(state, step)?))
 }
 
-/// Leaves out steps while the law is still broken.
+/// Removes steps from a trace for as long as it still violates the property.
 fn shorten<M>(model: &M, mut trace: Vec<M::Action>, law: &Property<M>) -> Vec<M::Action>
 where
     M: Model,
@@ -160,7 +162,8 @@ where
     }
 }
 
-/// Does the steps that are still possible; returns those up to the one that breaks the law.
+/// Replays the steps that are still possible, and returns them up to the one that violates the
+/// property.
 fn replay<M>(model: &M, trace: &[M::Action], law: &Property<M>) -> Option<Vec<M::Action>>
 where
     M: Model,

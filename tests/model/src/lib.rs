@@ -1,8 +1,10 @@
-//! Models of the two cores of Pubsub, small enough to look at every state within bounds: the election with its register
-//! of metadata, and the replication of a partition. A third one shows why the classic Bully algorithm is not enough.
+//! Models of Pubsub's two core protocols: the election with its metadata register, and the
+//! replication of a partition. They are small enough to explore every state within bounds. A third
+//! model shows why the classic Bully algorithm is not enough.
 //!
-//! Each rule set is checked as it is (it must hold) and with one rule weakened (it must be refuted): a model that finds
-//! nothing proves nothing. `tests/README.md` describes them.
+//! Each rule set is checked unchanged, when it must hold, and with one rule weakened, when it must
+//! be refuted. A model that cannot find a bug proves nothing. `tests/README.md` describes the
+//! models.
 
 pub mod bully;
 pub mod checks;

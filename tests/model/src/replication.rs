@@ -1,8 +1,10 @@
-//! Replication of one partition, as `core/src/partition` and `core/src/control/policy.rs` do it.
+//! A model of one partition's replication, as in `core/src/partition` and
+//! `core/src/control/policy.rs`.
 //!
-//! The controller is one atomic register (its own safety is the other model's matter) that may elect any in-sync replica
-//! at any moment. Messages stay for ever. A request carries the whole log, where the code sends a suffix after a search
-//! for the agreement; a write is synced at once. Sources: KIP-101, KIP-279, KIP-903, KIP-966.
+//! The controller is one atomic register that may elect any in-sync replica at any moment. The
+//! election model covers the controller's own safety. Messages are kept forever. A request carries
+//! the whole log, whereas the real code finds the divergence point and sends a suffix. Writes are
+//! synced immediately. Sources: KIP-101, KIP-279, KIP-903, KIP-966.
 
 pub use self::state::*;
 use stateright::{Model, Property};
@@ -41,7 +43,8 @@ pub struct Replication {
     pub wishes: u8,
     pub crashes: u8,
     pub losses: u8,
-    /// Begins where two replicas committed a record after the third had left the ISR.
+    /// Whether to start in a state where two replicas committed a record after the third had left
+    /// the ISR.
     pub after_commit: bool,
 }
 
@@ -130,7 +133,7 @@ impl Replication {
         self.advance(state, me);
     }
 
-    /// A leader wishes that a replica leaves or joins the ISR.
+    /// A leader requests that a replica leave or join the ISR.
     fn wish(&self, state: &mut State, me: usize, other: usize) -> Option<()> {
         let replica = &mut state.replicas[me];
         let leading = replica.leading.as_mut()?;
@@ -168,7 +171,8 @@ impl Replication {
         Some(())
     }
 
-    /// The controller does a wish, unless anything in it does not match the image.
+    /// The controller applies an ISR change request, unless any part of it does not match the
+    /// image.
     fn alter(&self, entry: &mut Entry, message: Message) -> Option<()> {
         let Message::AlterIsr {
             leader_epoch,
@@ -193,7 +197,8 @@ impl Replication {
         Some(())
     }
 
-    /// The controller admits a process: it never leads on in its old epoch, and an emptied volume leaves the ISR.
+    /// The controller registers a process. The process never resumes leading in its old epoch, and
+    /// a wiped volume leaves the ISR.
     fn register(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
         let entry = &mut state.entry;
@@ -213,7 +218,7 @@ impl Replication {
         replica.emptied = false;
     }
 
-    /// A follower appends what is new, and cuts its log only where it conflicts.
+    /// A follower appends new records, and truncates its log only where it conflicts.
     fn replicate(&self, state: &mut State, me: usize, message: Message) -> Option<()> {
         let Message::Replicate {
             leader_epoch,
@@ -268,7 +273,7 @@ impl Replication {
         Some(())
     }
 
-    /// A leader hears what a follower's synced log is proven to hold.
+    /// A leader learns how far a follower's synced log is proven to match.
     fn matched(&self, state: &mut State, me: usize, message: &Message) -> Option<()> {
         let Message::Matched {
             leader_epoch,
@@ -326,7 +331,8 @@ impl Replication {
         }
     }
 
-    /// Does the first steps of a search that would be long: replica 2 leaves the ISR, then a record is committed.
+    /// Performs the first steps in advance to shorten the search. Replica 2 leaves the ISR, then a
+    /// record is committed.
     fn committed_by_two(&self, mut state: State) -> Option<State> {
         for step in [Step::Learn(0), Step::Publish(0), Step::Wish(0, 2)] {
             state = self.next_state(&state, step)?;
@@ -367,7 +373,7 @@ impl Replication {
     }
 }
 
-/// Learns the outcome of a wish, or that a registration is over.
+/// Updates the leader with the outcome of an ISR change request, or with changed registrations.
 fn refresh(leading: &mut Leading, entry: &Entry) {
     for other in 0..REPLICAS {
         if entry.registered[other] != leading.registered[other] {
@@ -410,7 +416,7 @@ fn some_member_holds_all(state: &State) -> bool {
     u32::from(state.losses) >= MIN_ISR || (0..REPLICAS).any(holds)
 }
 
-/// Returns the first state: everything is empty, replica 0 is to lead.
+/// Returns the initial state, in which all logs are empty and replica 0 is the assigned leader.
 fn start() -> State {
     let replica = Replica {
         log: Vec::new(),

@@ -1,4 +1,5 @@
-//! Breaks clusters of real processes by schedule, and checks what they promised. See `tests/README.md`.
+//! Injects scheduled faults into clusters of real processes, and checks their guarantees. See
+//! `tests/README.md`.
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -142,7 +143,7 @@ async fn main() -> anyhow::Result<ExitCode> {
                 std::process::exit(130);
             }
         }
-        // Keeps the sender: without it everything would look interrupted.
+        // Keep the sender alive. If it were dropped, every run would appear interrupted.
         std::future::pending::<()>().await;
     });
 

@@ -30,11 +30,12 @@ const NOISY_QUEUE: usize = 64;
 const QUIET_RECORD_BYTES: usize = 1 << 10;
 const QUIET_PAUSE: Duration = Duration::from_millis(3);
 const ALONE: Duration = Duration::from_secs(5);
-/// The start of the noise, in which the tenant spends its burst and repays it. It counts for latency, but not for rates.
+/// The initial phase of the noise, in which the tenant spends its burst and repays it. It counts
+/// for latency, but not for rates.
 const BURST: Duration = Duration::from_secs(4);
 /// Brokers learn of each other's bytes up to a second late, so the stored rate is accurate only over several seconds.
 const STEADY: Duration = Duration::from_secs(6);
-/// For the requests of closed Kafka connections, which brokers still hold.
+/// Time for brokers to finish the pending requests of closed Kafka connections.
 const SETTLE: Duration = Duration::from_secs(1);
 const PROTOCOLS: [&str; 2] = ["HTTP", "Kafka"];
 
@@ -96,13 +97,13 @@ impl Publisher {
     }
 }
 
-/// Returns the p99 of the quiet tenant's publishes in ms, for each protocol.
+/// Returns the p99 latency of the quiet tenant's publishes in milliseconds, for each protocol.
 async fn latencies(team: &Team, duration: Duration) -> anyhow::Result<[f64; 2]> {
     let p99 = async |protocol| {
         let mut publishers = Vec::new();
         for turn in 0..PARTITIONS {
             let mut publisher = Publisher::open(team, protocol, turn, QUIET_RECORD_BYTES).await;
-            // Opens its HTTP connections.
+            // Warm up the publisher's HTTP connections.
             for _ in 0..3 {
                 publisher.publish().await?;
             }
@@ -122,7 +123,8 @@ async fn latencies(team: &Team, duration: Duration) -> anyhow::Result<[f64; 2]> 
     Ok(tokio::try_join!(p99(PROTOCOLS[0]), p99(PROTOCOLS[1]))?.into())
 }
 
-/// Returns the quiet tenant's p99s beside noise, and what the noisy tenant offered and stored as multiples of its quota.
+/// Returns the quiet tenant's p99 latencies during noise, and the noisy tenant's offered and stored
+/// rates as multiples of its quota.
 async fn with_noise(
     quiet: &Team,
     noisy: &Team,
@@ -147,7 +149,8 @@ async fn with_noise(
             Ok(())
         });
     }
-    // Muted Kafka connections cannot send, so there the offer is what the application tries to queue.
+    // Muted Kafka connections cannot send, so for Kafka the offered load is what the application
+    // tries to queue.
     let offered = if protocol == "Kafka" {
         Arc::clone(&generated)
     } else {

@@ -1,4 +1,5 @@
-//! Changes that are no faults, under load: topics deleted and made again, replicas added and removed, brokers added and taken out.
+//! Administrative changes under load: deleting and recreating topics, and adding and removing
+//! replicas and brokers.
 
 use super::kills::kill;
 use super::world::{CHURNED, ORDERS, PAIRS, World};
@@ -11,12 +12,13 @@ use std::time::Duration;
 
 /// How long a new replica may take to join the ISR.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
-/// Brokers that come and go beside the three that are there from the beginning.
+/// The brokers that are added and removed, in addition to the initial three.
 const ADDED: [u32; 2] = [4, 5];
 
-/// Makes a change through one broker after the other until it is acknowledged.
+/// Retries a change through randomly chosen brokers until it is acknowledged.
 ///
-/// What is not known to be done is done again: each of these changes is the same done twice, or is refused then.
+/// Retrying after an unknown outcome is safe, because each of these changes is either idempotent or
+/// rejected the second time.
 async fn insist(world: &World, topic: &str, change: &Change) -> anyhow::Result<()> {
     within(
         &format!("{change:?} of {topic}"),
@@ -48,7 +50,8 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
         insist(world, CHURNED, &Change::Create).await?;
         world.progress().await?;
         if round % 3 == 1 {
-            // A broker that was away for both must not take its old log for the new topic's.
+            // A broker that missed both the deletion and the creation must not use its old log for
+            // the new topic.
             let away = world.leader(&Place::of(CHURNED, 0)).await?;
             world.fault(
                 format!("kill -9 broker {away}; delete topic {CHURNED} and make it again"),
@@ -56,7 +59,8 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
             );
             world.cluster.kill9(away);
             insist(world, CHURNED, &Change::Delete).await?;
-            // Two of three brokers run: the topic gets as many replicas as the usual three only later.
+            // Only two of three brokers are running, so the topic gets its default three replicas
+            // only after this broker is back.
             world.fault(format!("start broker {away}"), None);
             world.cluster.start_broker(away);
             insist(world, CHURNED, &Change::Create).await?;
@@ -67,7 +71,8 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Returns who holds a topic, its leaders (which can't be removed), and who is in sync everywhere.
+/// Returns a topic's replicas, its leaders (which cannot be removed), and the brokers that are in
+/// sync for all partitions.
 async fn replicas(world: &World, topic: &str) -> anyhow::Result<(Vec<u32>, Vec<u32>, Vec<u32>)> {
     let seen = world
         .get_json(world.controller().await?, &format!("/admin/topics/{topic}"))
@@ -123,7 +128,7 @@ async fn remove(world: &World, topic: &str) -> anyhow::Result<Option<u32>> {
     Ok(Some(broker))
 }
 
-/// A topic of two replicas gets down to one, up to three, and back to two, again and again.
+/// Repeatedly changes a topic from two replicas to one, to three, and back to two.
 pub(super) async fn replication_factor(world: &World) -> anyhow::Result<()> {
     for _ in 0..3 {
         remove(world, PAIRS).await?;
@@ -141,14 +146,14 @@ pub(super) async fn replication_factor(world: &World) -> anyhow::Result<()> {
         world.progress().await?;
         remove(world, PAIRS).await?;
         world.progress().await?;
-        // Whoever leads with the new set of replicas must have everything.
+        // The next leader from the new set of replicas must have all records.
         kill(world, world.leader(&Place::of(PAIRS, 0)).await?, "leader").await?;
     }
     Ok(())
 }
 
-/// Two brokers are added and hold replicas, and are emptied and stopped again; leaders and followers among those that are
-/// there are killed after each.
+/// Adds two brokers with replicas, then drains and stops them. Leaders and followers among the
+/// current brokers are killed after each phase.
 pub(super) async fn scale(world: &World) -> anyhow::Result<()> {
     for id in ADDED {
         world.fault(format!("add broker {id}"), None);
@@ -181,8 +186,8 @@ pub(super) async fn scale(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes a broker out of the cluster: the main topic first gets one replica less, the drain moves all else away, and what
-/// holds nothing is stopped.
+/// Removes a broker from the cluster. It first removes the broker's replica of the main topic, then
+/// drains the broker, and stops it once it is empty.
 async fn leave(world: &World, id: u32) -> anyhow::Result<()> {
     let stays = world.pick(&[1, 2, 3])?;
     world.fault(
@@ -245,7 +250,8 @@ async fn leave(world: &World, id: u32) -> anyhow::Result<()> {
     world.progress().await
 }
 
-/// Makes an admin request through any broker that runs. Returns the answer, if it is 200.
+/// Sends an admin request through any running broker. Returns the response body if the status
+/// is 200.
 async fn post(world: &World, path: &str) -> anyhow::Result<Value> {
     let via = world.pick(&world.running())?;
     let answer = world
@@ -259,7 +265,8 @@ async fn post(world: &World, path: &str) -> anyhow::Result<Value> {
     }
 }
 
-/// Waits until every replica of the main topic is in sync again, with only some of the brokers there.
+/// Waits until every replica of the main topic is in sync again, although only some brokers are
+/// running.
 async fn in_sync_where_they_run(world: &World) -> anyhow::Result<()> {
     within(
         &format!("every replica of {ORDERS} is in sync"),

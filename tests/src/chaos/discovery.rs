@@ -1,4 +1,5 @@
-//! A discovery service that is away, forgets, or is told lies. Brokers know each other through it alone.
+//! Faults of the discovery service: it is down, loses its state, or receives false registrations.
+//! Brokers find each other only through discovery.
 
 use super::kills::{kill, kill_all};
 use super::world::World;
@@ -8,7 +9,7 @@ use pubsub_client::peer_auth::{PEER_AUTH_HEADER, PeerSecret};
 use serde_json::json;
 use std::time::Duration;
 
-/// Kills the controller, so that something has to be decided while discovery is not to be relied on.
+/// Kills the controller, to force an election while discovery is unreliable.
 async fn decide(world: &World) -> anyhow::Result<()> {
     kill(world, world.controller().await?, "controller").await
 }
@@ -40,8 +41,8 @@ pub(super) async fn restarted_empty(world: &World) -> anyhow::Result<()> {
     decide(world).await
 }
 
-/// Tells discovery, in the brokers' names and with their signature, addresses where nobody listens, addresses of other
-/// brokers, and brokers that don't exist.
+/// Sends discovery validly signed but false registrations: addresses where nothing listens,
+/// addresses of other brokers, and brokers that do not exist.
 async fn lie(world: &World) -> anyhow::Result<()> {
     let secret = PeerSecret::new(SECRET)?;
     let ids = world.cluster.ids();

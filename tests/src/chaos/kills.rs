@@ -1,4 +1,4 @@
-//! Brokers killed, asked to stop, and frozen.
+//! Schedules that kill, terminate and freeze brokers.
 
 use super::world::{World, orders};
 use anyhow::Context;
@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Repetitions of a fault that hits one broker.
 const ROUNDS: usize = 3;
 
-/// Kills a broker, waits until publishers are served all the same, and starts it again.
+/// Kills a broker, waits until publishers make progress without it, and starts it again.
 pub(super) async fn kill(world: &World, victim: u32, role: &str) -> anyhow::Result<()> {
     world.fault(
         format!("kill -9 broker {victim} ({role})"),

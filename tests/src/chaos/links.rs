@@ -1,14 +1,15 @@
-//! Links between brokers cut, one way or both. Clients reach every broker all the time.
+//! Schedules that cut links between brokers, in one or both directions. Clients can always reach
+//! every broker.
 
 use super::world::{World, orders};
 use crate::proxy::Link;
 use anyhow::Context;
 use std::time::Duration;
 
-/// How long a link is cut: longer than elections, sessions and the lag of followers take.
+/// How long a link stays cut. This exceeds the timeouts for elections, sessions and follower lag.
 const LASTS: Duration = Duration::from_secs(6);
 
-/// Cuts links, lets that last, checks that publishers are served meanwhile, and heals.
+/// Cuts links for a while, checks that publishers make progress meanwhile, and heals the links.
 async fn cut(world: &World, what: &str, links: Vec<Link>) -> anyhow::Result<()> {
     world.fault(
         format!("cut: {what}"),
@@ -26,7 +27,8 @@ async fn cut(world: &World, what: &str, links: Vec<Link>) -> anyhow::Result<()> 
     world.whole().await
 }
 
-/// The part of a description before the first number: the same for all cuts of one kind.
+/// Returns the part of a description before the first number, which is the same for all cuts of one
+/// kind.
 fn kind(what: &str) -> &str {
     what.split(|c: char| c.is_ascii_digit())
         .next()
@@ -136,7 +138,8 @@ pub(super) async fn mute_controller(world: &World) -> anyhow::Result<()> {
     .await
 }
 
-/// Each broker reaches the ones before and behind it only. No single one reaches all, so that service may stop.
+/// Each broker reaches only its two neighbors in a ring. No broker reaches all others, so the
+/// cluster may stop serving.
 pub(super) async fn ring(world: &World) -> anyhow::Result<()> {
     let ids = world.cluster.ids();
     let count = ids.len();

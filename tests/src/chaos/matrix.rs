@@ -1,7 +1,7 @@
 //! The fault matrix: each partial fault of one broker, in each role, on three and five brokers.
 //!
-//! Unlike a schedule, a cell checks the cluster while the fault lasts: it must serve, its clients must follow, and it must name
-//! the broker and the cause.
+//! Unlike a schedule, a cell checks the cluster while the fault lasts. The cluster must keep
+//! serving, its clients must fail over, and it must report the faulty broker and the cause.
 
 mod alerts;
 mod checks;
@@ -71,10 +71,10 @@ impl Cell {
         format!("{}.{:?}.{}", self.fault.name(), self.role, self.brokers).to_lowercase()
     }
 
-    /// Runs the cell on a cluster of its own. If it fails, its data and logs are copied into `keep`.
+    /// Runs the cell on its own cluster. If it fails, its data and logs are copied into `keep`.
     ///
     /// # Errors
-    /// The cluster or a client did not start.
+    /// Fails if the cluster or a client does not start.
     pub async fn run(&self, seed: u64, clients: &Clients, keep: &Path) -> anyhow::Result<Run> {
         let started = Instant::now();
         let name = self.name();
@@ -139,7 +139,7 @@ impl Cell {
     }
 }
 
-/// A light load, so that pauses are the cluster's and not the machine's.
+/// A light load, so that pauses are caused by the cluster rather than by an overloaded machine.
 fn shape() -> Shape {
     Shape {
         pairs: false,

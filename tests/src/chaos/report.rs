@@ -1,4 +1,5 @@
-//! What came of runs, for people (Markdown) and programs (JSON). Neither says where it ran, but for the kind of machine.
+//! Reports of chaos runs, in Markdown and JSON. They describe the kind of machine, but do not
+//! identify it.
 
 use super::world::RETRY;
 use crate::cluster::await_condition::timeout_scale;
@@ -9,39 +10,39 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// How many of one kind of operation ended how.
+/// The number of operations of one kind, by outcome.
 pub type Counts = BTreeMap<&'static str, usize>;
 
-/// What one run of one schedule was like.
+/// The results of one run of one schedule.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
     /// The schedule.
     pub schedule: String,
-    /// Seed of its choices.
+    /// The seed for the schedule's random choices.
     pub seed: u64,
     /// Why it was not run, if it was not.
     pub skipped: Option<String>,
     /// From the start of the cluster to the last read.
     pub took_ms: Ms,
-    /// Operations by kind, and for each how many ended how.
+    /// Operation counts by kind and outcome.
     pub operations: BTreeMap<&'static str, Counts>,
-    /// What was injected.
+    /// The injected faults.
     pub faults: Vec<Fault>,
     /// Longest pause of each publisher.
     pub longest_of_each_ms: BTreeMap<usize, Ms>,
-    /// Longest time in which nobody got an acknowledgement.
+    /// The longest period in which no publisher got an acknowledgement.
     pub longest_of_all_ms: Ms,
-    /// What each counted fault cost.
+    /// The pauses that each measured fault caused.
     pub costs: Vec<Cost>,
-    /// By kind of fault: the longest pause of any publisher until the next one.
+    /// By kind of fault: the longest pause of any publisher before the next fault.
     pub pauses: BTreeMap<String, Percentiles>,
-    /// By kind of fault: the longest time in which nobody was served.
+    /// By kind of fault: the longest period in which no publisher was served.
     pub service: BTreeMap<String, Percentiles>,
-    /// Time from the healing of all faults until the cluster was whole and everybody served.
+    /// The time from healing all faults until the cluster was healthy and all clients were served.
     pub recovered_ms: Option<Ms>,
-    /// Records that long readers read, many times each.
+    /// The number of records that the long readers read, including repeated reads.
     pub read_again: u64,
-    /// Size of the largest write-ahead log of any broker, bytes.
+    /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,
     /// Remarks of the schedule.
     pub notes: Vec<String>,
@@ -69,7 +70,7 @@ fn grouped(costs: &[Cost], of: impl Fn(&Cost) -> Ms) -> BTreeMap<String, Percent
 }
 
 impl Run {
-    /// Says that a schedule was not run, and why.
+    /// Returns the result for a skipped schedule.
     pub fn skipped(schedule: &str, seed: u64, why: String) -> Self {
         Self {
             skipped: Some(why),
@@ -77,7 +78,7 @@ impl Run {
         }
     }
 
-    /// Counts what a history holds.
+    /// Computes a run's statistics from its history.
     pub fn of(schedule: &str, seed: u64, history: &History) -> Self {
         let costs = costs(history);
         let mut reads = Counts::new();
@@ -160,19 +161,19 @@ impl Run {
     }
 }
 
-/// The machine, as far as figures depend on it.
+/// The properties of the machine that affect the measurements.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
-    /// Processors.
+    /// The number of available processors.
     pub processors: usize,
-    /// Memory, MiB.
+    /// Total memory in MiB.
     pub memory_mib: u64,
     /// Operating system and processor architecture.
     pub system: String,
 }
 
 impl Machine {
-    /// Looks at this one.
+    /// Describes the current machine.
     pub fn here() -> Self {
         let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kib = memory
@@ -202,11 +203,10 @@ pub struct Report {
     pub seed: u64,
     /// What publishers did with an unknown outcome.
     pub retry: String,
-    /// The machine.
     pub machine: Machine,
-    /// In order.
+    /// The runs, in execution order.
     pub runs: Vec<Run>,
-    /// Schedules that were asked for and that no time was left for.
+    /// Schedules that were requested but did not run before the time limit.
     pub not_reached: Vec<&'static str>,
 }
 
@@ -234,7 +234,7 @@ impl Report {
         self.runs.iter().map(|run| run.violations.len()).sum()
     }
 
-    /// Returns the report for people.
+    /// Renders the report as Markdown.
     pub fn markdown(&self) -> String {
         let mut out = String::new();
         self.write(&mut out)

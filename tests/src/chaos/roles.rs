@@ -1,6 +1,7 @@
-//! Brokers of each role killed many times, to measure how long publishers wait, and for what.
+//! Kills brokers of each role many times, to measure how long publishers wait and why.
 //!
-//! There is one partition on three brokers, so that a broker has one role: it leads, it commands, both, or neither.
+//! There is one partition on three brokers, so each broker has exactly one role: leader,
+//! controller, both, or neither.
 
 use super::world::{World, orders};
 use crate::history::pauses::Percentiles;
@@ -8,7 +9,7 @@ use crate::history::{Ms, Place};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a broker is to the cluster.
+/// A broker's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     Leader,
@@ -43,11 +44,11 @@ impl Way {
     }
 }
 
-/// Roles that are killed so many times each. That one broker is both leader and controller depends on how elections go: it
-/// is killed when it happens to be, and counted apart.
+/// The roles that are each killed the requested number of times. Whether one broker is both leader
+/// and controller depends on the elections. That case is counted separately when it occurs.
 const ROLES: [Role; 3] = [Role::Leader, Role::Controller, Role::Follower];
 
-/// Kills each role `times` times by each of both signals.
+/// Kills each role `times` times with each of the two signals.
 pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
     let mut done: BTreeMap<(Way, Role), usize> = BTreeMap::new();
     let mut moved: BTreeMap<(Way, Role), Vec<Ms>> = BTreeMap::new();
@@ -71,7 +72,8 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
                 .into_iter()
                 .filter(|id| left(&role_of(*id)) && role_of(*id) != Role::LeaderAndController)
                 .collect();
-            // Nobody has a role that is left: the one that has two gives one of them to another.
+            // If no broker has a remaining role, kill the broker that has two roles, so that they
+            // are reassigned.
             let victim = world.pick(&wanted).unwrap_or(leader);
             let role = role_of(victim);
             let key = (way, role);
@@ -104,7 +106,7 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Kills and returns when that began.
+/// Kills a broker and returns the time at which the fault began.
 async fn kill(
     world: &World,
     victim: u32,

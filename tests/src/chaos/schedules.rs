@@ -1,10 +1,10 @@
-//! The schedules by name: what each does, on which cluster.
+//! The named schedules, with their faults and cluster shapes.
 
 use super::world::{Shape, World};
 use super::{changes, discovery, kills, links, roles, volumes};
 use std::pin::Pin;
 
-/// A schedule under way.
+/// The future of a running schedule.
 pub type Running<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 
 /// One way to break a cluster.
@@ -16,7 +16,7 @@ pub struct Schedule {
     pub what: &'static str,
     /// The cluster that it needs.
     pub shape: fn() -> Shape,
-    /// Does it. `times` is how often each role is killed, for the schedule that measures that.
+    /// Runs the schedule. `times` is how often `kill-each-role` kills each role.
     pub run: for<'a> fn(&'a World, times: usize) -> Running<'a>,
 }
 
@@ -30,7 +30,7 @@ fn three() -> Shape {
     Shape::default()
 }
 
-/// Volumes are lost: only topics that survive that.
+/// For schedules that lose volumes. It has only topics that survive such a loss.
 fn safe() -> Shape {
     Shape {
         pairs: false,
@@ -77,7 +77,8 @@ fn churned() -> Shape {
     }
 }
 
-/// One partition and little else, so that pauses are the cluster's and not the machine's.
+/// One partition and a light load, so that pauses are caused by the cluster rather than by an
+/// overloaded machine.
 fn measured() -> Shape {
     Shape {
         partitions: 1,
@@ -106,7 +107,7 @@ pub const EACH_ROLE: Schedule = Schedule {
     run: |world, times| Box::pin(roles::each(world, times)),
 };
 
-/// All others.
+/// All schedules except `EACH_ROLE`.
 pub const SCHEDULES: &[Schedule] = &[
     schedule!(
         "kill-leader",
@@ -314,10 +315,10 @@ pub const SCHEDULES: &[Schedule] = &[
     ),
 ];
 
-/// Returns the schedules of a list of names.
+/// Looks up schedules by name.
 ///
 /// # Errors
-/// Names the first that is none, and all that are.
+/// Fails on the first unknown name, and lists the valid names.
 pub fn named(names: &[String]) -> anyhow::Result<Vec<Schedule>> {
     let all = || SCHEDULES.iter().chain([&EACH_ROLE]);
     let find = |name: &String| all().find(|schedule| schedule.name == name).copied();

@@ -19,12 +19,12 @@ pub(super) struct Settled {
     pub(super) history: History,
     pub(super) notes: Vec<String>,
     pub(super) ending: Ending,
-    /// Time from the healing until the cluster was whole and everybody served.
+    /// The time from healing all faults until the cluster was healthy and all clients were served.
     pub(super) recovered_ms: Option<Ms>,
 }
 
-/// Heals everything, waits until all is well again, stops the workload and reads everything. What does not come about in
-/// time is a violation in the history.
+/// Heals all faults, waits until the cluster recovers, stops the workload and reads all data. A
+/// step that times out is recorded as a violation in the history.
 pub(super) async fn settle(mut world: World, outcome: anyhow::Result<()>) -> (Settled, World) {
     if let Err(error) = outcome {
         world.violate(Rule::Recovers, format!("during the schedule: {error:#}"));
@@ -70,7 +70,7 @@ pub(super) async fn heal(world: &World) {
     cluster.proxies().heal();
     if world.shape.volume_mib.is_some() {
         for id in cluster.ids() {
-            // Neither frozen nor filled is as good.
+            // These fail harmlessly if the volume is not frozen or not filled.
             let _ = cluster.volume(id, |volume| volume.thaw());
             let _ = cluster.volume(id, |volume| volume.clear());
         }
@@ -129,7 +129,7 @@ async fn read_all(world: &World, ending: &mut Ending) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a group has finished everything, and notes where it stands.
+/// Waits until a group has consumed all records, and records its committed offsets.
 async fn drained(world: &World, name: &str, ending: &mut Ending) -> anyhow::Result<()> {
     if world.shape.workers.1 == 0 {
         return Ok(());
@@ -242,7 +242,7 @@ async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, P
     Ok(read)
 }
 
-/// Finds counted alarms and panics.
+/// Records a violation for each nonzero alarm counter and each panic.
 async fn check_alarms(world: &World) {
     for id in world.running() {
         let url = format!("{}/metrics", world.cluster.url(id));
@@ -268,7 +268,8 @@ async fn check_alarms(world: &World) {
     }
 }
 
-/// Adds the epochs that brokers wrote into their logs: nobody may have looked while one lasted.
+/// Adds the controller epochs from the brokers' logs, because the watchers may have missed a short
+/// epoch.
 fn claims_in_logs(world: &World, history: &mut History) {
     for id in world.cluster.ids() {
         let log = world.cluster.whole_log(id);

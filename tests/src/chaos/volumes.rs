@@ -1,11 +1,11 @@
-//! Volumes lost, restored from a copy, exchanged, full and slow; clocks that are wrong.
+//! Schedules with lost, rolled-back, swapped, full and slow volumes, and with wrong clocks.
 
 use super::world::{FREE_BYTES_MIN, World, orders};
 use crate::history::check::Rule;
 use anyhow::{Context, bail};
 use std::time::Duration;
 
-/// Kills a broker, deletes its volume, and lets it copy everything anew.
+/// Kills brokers, deletes their volumes, and lets them replicate all data again.
 async fn lose(world: &World, victims: &[u32], role: &str) -> anyhow::Result<()> {
     let kind = format!("volume lost, {role}");
     world.fault(
@@ -38,7 +38,8 @@ pub(super) async fn leader_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.leader(&orders()).await?], "leader").await
 }
 
-/// The controller's volume is lost. It votes again only after a while, and one more founder's loss waits for that.
+/// Deletes the controller's volume. The broker regains its vote only after a while, and the
+/// schedule waits for that before another founder can be lost.
 pub(super) async fn voter_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.controller().await?], "voter, the controller").await?;
     voters_whole(world).await
@@ -70,7 +71,8 @@ async fn voters_whole(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a broker is no voter: on an older copy of its volume it has forgotten what it promised.
+/// Waits until a broker is no longer a voter. On an older copy of its volume, it has lost its
+/// promises.
 async fn vote_is_gone(world: &World, of: u32) -> anyhow::Result<()> {
     let deadline = crate::cluster::await_condition::scaled(Duration::from_secs(30));
     crate::cluster::await_condition::within("an older copy has no vote", deadline, async || {
@@ -92,12 +94,12 @@ async fn vote_is_gone(world: &World, of: u32) -> anyhow::Result<()> {
     .await
 }
 
-/// A follower's volume goes back to an older copy: its promises and its log with it. It catches up, but votes only once
-/// its volume is replaced by an empty one.
+/// Rolls a broker's volume back to an older copy, including its promises and its log. The broker
+/// catches up, but votes again only after its volume is replaced by an empty one.
 pub(super) async fn rolled_back(world: &World) -> anyhow::Result<()> {
     for round in 0..2 {
         let leader = world.leader(&orders()).await?;
-        // The first round takes whoever commands, the second a mere follower.
+        // The first round picks the controller, and the second a follower.
         let victim = if round == 0 {
             world.controller().await?
         } else {
@@ -123,7 +125,7 @@ pub(super) async fn rolled_back(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two brokers get each other's volumes. Both must refuse, and leave them as they are.
+/// Swaps the volumes of two brokers. Both must refuse to start, and leave the volumes unchanged.
 pub(super) async fn swapped(world: &World) -> anyhow::Result<()> {
     let spared = world.pick(&world.cluster.ids())?;
     let pair = world.cluster.others(spared);
@@ -159,7 +161,7 @@ pub(super) async fn swapped(world: &World) -> anyhow::Result<()> {
     world.whole().await
 }
 
-/// Fills a volume in two steps: to below what the broker keeps free, and to the last byte.
+/// Fills a volume in two steps: first to below the broker's free space reserve, then completely.
 async fn fill(world: &World, victim: u32, role: &str) -> anyhow::Result<()> {
     world.fault(
         format!("volume of broker {victim} ({role}) nearly full"),
@@ -188,7 +190,7 @@ async fn fill(world: &World, victim: u32, role: &str) -> anyhow::Result<()> {
         world.note(format!(
             "broker {victim} stopped while its volume was full, as it should: {error:#}"
         ));
-        // It ended, so that there is a status to take and no signal to send.
+        // The process has exited, so collect its status instead of sending a signal.
         world.cluster.wait_ended(victim).await?;
         world.cluster.start_broker(victim);
     }
@@ -210,7 +212,7 @@ pub(super) async fn follower_full(world: &World) -> anyhow::Result<()> {
     .await
 }
 
-/// A follower's disk takes half a second for whatever it is asked.
+/// Makes a follower's disk stall for half a second at a time.
 pub(super) async fn slow_follower(world: &World) -> anyhow::Result<()> {
     let leader = world.leader(&orders()).await?;
     let victim = world.pick(&world.cluster.others(leader))?;
@@ -232,14 +234,14 @@ pub(super) async fn slow_follower(world: &World) -> anyhow::Result<()> {
     world.whole().await
 }
 
-/// Hours and years by which a clock is wrong, ms.
+/// Clock offsets to test, as a label and a value in milliseconds.
 const WRONG: [(&str, i64); 3] = [
     ("+1 h", 3_600_000),
     ("-1 h", -3_600_000),
     ("+10 y", 315_576_000_000),
 ];
 
-/// Each broker in turn is restarted with a clock that is wrong, and led by it.
+/// Restarts each broker in turn with a wrong clock, and lets it lead.
 pub(super) async fn wrong_clocks(world: &World) -> anyhow::Result<()> {
     for (id, (name, offset)) in world.cluster.ids().into_iter().zip(WRONG) {
         world.fault(format!("restart broker {id} with a clock of {name}"), None);
@@ -251,7 +253,7 @@ pub(super) async fn wrong_clocks(world: &World) -> anyhow::Result<()> {
         world.whole().await?;
         world.progress().await?;
     }
-    // Whoever led so far stops, so that each of the wrong clocks stamps records.
+    // Kill each broker in turn, so that leadership moves and each wrong clock stamps records.
     for id in world.cluster.ids() {
         world.fault(
             format!("kill -9 broker {id} and start it with a right clock"),

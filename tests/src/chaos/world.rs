@@ -1,4 +1,4 @@
-//! One run's cluster with its workload, and what schedules do to it.
+//! One run's cluster and workload, with the operations that schedules use.
 
 use crate::cluster::await_condition::{scaled, within};
 use crate::cluster::{Cluster, SMALL_SEGMENTS, Settings, leader_answer};
@@ -22,13 +22,13 @@ use serde_json::Value;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// What publishers do with an answer that leaves open whether their records were stored.
+/// How publishers handle a response that leaves it unknown whether their records were stored.
 pub const RETRY: Retry = Retry::SameSequence;
-/// The topic that everybody uses: replicated so that one volume may be lost.
+/// The main topic of the workload. It is replicated so that it survives the loss of one volume.
 pub const ORDERS: &str = "orders";
-/// A topic of two replicas that goes on with one.
+/// A topic with two replicas that accepts writes with only one.
 pub const PAIRS: &str = "pairs";
-/// A topic that is deleted and made again and again.
+/// A topic that is repeatedly deleted and recreated.
 pub const CHURNED: &str = "churned";
 /// The group that reads [`ORDERS`].
 pub const GROUP: &str = "readers";
@@ -36,42 +36,45 @@ pub const GROUP: &str = "readers";
 pub static WORKERS: LazyLock<String> = LazyLock::new(|| group_beside_readers("workers"));
 /// The topic of clients that run as programs, and whose records are not in the history.
 pub const EXTERNAL: &str = "external";
-/// Workers of it.
+/// The number of workers in the `WORKERS` group.
 const WORKERS_COUNT: usize = 2;
-/// Time between an acknowledgement and a publisher's next request: a load that leaves the machine room for elections.
+/// The delay between an acknowledgement and a publisher's next request. It leaves the machine
+/// enough CPU for elections.
 const PUBLISHER_PAUSE: Duration = Duration::from_millis(15);
-/// How long a publisher waits for one answer before it asks another broker.
+/// How long a publisher waits for a response before it tries another broker.
 const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Records of each publisher that show that service goes on.
+/// The number of acknowledged records per publisher that counts as progress.
 const PROGRESS: usize = 8;
-/// How long service may take to go on, at a timeout scale of 1.
+/// How long the cluster may take to resume serving, at a timeout scale of 1.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the cluster may take to be whole again, at a timeout scale of 1.
+/// How long the cluster may take to become fully healthy again, at a timeout scale of 1.
 pub const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 const GET_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What kind of cluster a schedule needs, and who works on it.
+/// The cluster and workload that a schedule needs.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// Brokers, all of them voters.
     pub brokers: u32,
     /// Replicas of each partition of [`ORDERS`].
     pub replicas: u32,
-    /// Fewest of them in sync with which it takes writes.
+    /// The minimum number of in-sync replicas for writes.
     pub min_isr: u32,
     /// Partitions of [`ORDERS`].
     pub partitions: u32,
-    /// Whether [`PAIRS`] is there too: not where volumes are lost, since the loss of one may cost it records.
+    /// Whether [`PAIRS`] exists too. It must not if volumes are lost, because it may lose records
+    /// with a single volume.
     pub pairs: bool,
-    /// Whether [`CHURNED`] is there too, with a publisher of its own.
+    /// Whether [`CHURNED`] exists too, with its own publisher.
     pub churned: bool,
-    /// Publishers, readers of the group and administrators.
+    /// The numbers of publishers, group members and administrators.
     pub workers: (usize, usize, usize),
     /// Whether brokers know each other by configuration, and not by discovery alone.
     pub static_peers: bool,
-    /// Size of each volume, where they must be file systems of their own.
+    /// The size of each volume, if volumes must be separate file systems.
     pub volume_mib: Option<u64>,
-    /// Whether it is for the fault matrix: syncs can be delayed, Kafka is served, and the leader of [`orders`] has no other role.
+    /// Whether the cluster is for the fault matrix: syncs can be delayed, Kafka is served, and the
+    /// leader of [`orders`] has no other role.
     pub partial_faults: bool,
 }
 
@@ -95,9 +98,8 @@ impl Default for Shape {
 /// The cluster, its workload, and what was done to it.
 #[derive(Debug)]
 pub struct World {
-    /// The cluster.
     pub cluster: Arc<Cluster>,
-    /// What the workers share.
+    /// State shared by the workload's tasks.
     pub stage: Stage,
     /// Kind of cluster.
     pub shape: Shape,
@@ -117,10 +119,10 @@ struct Own {
 }
 
 impl World {
-    /// Starts a cluster and its workload and waits until everybody is served.
+    /// Starts a cluster and its workload, and waits until all clients are served.
     ///
     /// # Errors
-    /// When that does not happen.
+    /// Fails if that does not happen in time.
     pub async fn start(shape: Shape, seed: u64) -> anyhow::Result<Self> {
         let cluster = Arc::new(Cluster::start(settings(&shape)));
         let own = Own {
@@ -217,7 +219,7 @@ impl World {
             } else {
                 places[number % places.len()].clone()
             };
-            // One of them sends several records at once.
+            // One publisher sends batches of several records.
             let batch = if number == 1 { 4 } else { 1 };
             let pause = if self.shape.partial_faults {
                 4 * PUBLISHER_PAUSE
@@ -275,7 +277,8 @@ impl World {
         }
     }
 
-    /// Sets so many long readers on each broker, and measures the logs that they may hold up.
+    /// Starts `readers` long readers on each broker, and measures the write-ahead logs, whose
+    /// checkpoints they may block.
     pub(super) fn read_at_length(&mut self, readers: usize) {
         for broker in self
             .cluster
@@ -297,7 +300,7 @@ impl World {
         ));
     }
 
-    /// Sets a reader of its replicas and a watcher on a broker.
+    /// Starts a watcher for a broker, and a reader of its replicas.
     fn watch(&mut self, broker: u32) {
         let (from, stop) = (From::Own(broker), self.readers.stop.clone());
         self.readers.add(read(
@@ -318,15 +321,16 @@ impl World {
         self.own().rng.bits() >> 16
     }
 
-    /// Picks one at random, by the run's seed.
+    /// Picks an id at random, using the run's seed.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if `ids` is empty.
     pub fn pick(&self, ids: &[u32]) -> anyhow::Result<u32> {
         self.own().rng.pick(ids).context("nobody to pick")
     }
 
-    /// Notes a fault that is about to be injected; with a kind, its cost is counted among others of its kind.
+    /// Records a fault that is about to be injected. With a `kind`, its cost is aggregated with
+    /// other faults of that kind.
     pub fn fault(&self, what: impl Into<String>, kind: Option<&str>) {
         let (what, at, kind) = (what.into(), self.stage.clock.now(), kind.map(str::to_owned));
         eprintln!(
@@ -343,12 +347,12 @@ impl World {
         self.own().notes.push(what);
     }
 
-    /// Notes that a broker holds nothing any more, for good.
+    /// Records that a broker is permanently drained.
     pub fn drained(&self, broker: u32) {
         self.own().history.drained.insert(broker);
     }
 
-    /// Notes a broken rule.
+    /// Records a violation.
     pub fn violate(&self, rule: Rule, what: impl Into<String>) {
         self.own().history.noticed.push(Violation::of(rule, what));
     }
@@ -387,10 +391,10 @@ impl World {
             .collect()
     }
 
-    /// Looks at something on one broker.
+    /// Sends a GET request to one broker and returns the JSON body.
     ///
     /// # Errors
-    /// When it does not answer with 200 soon.
+    /// Fails unless the broker responds with 200 in time.
     pub async fn get_json(&self, broker: u32, path: &str) -> anyhow::Result<Value> {
         let url = format!("{}{path}", self.cluster.url(broker));
         let answer = self
@@ -407,7 +411,7 @@ impl World {
     /// Returns the controller, once all running brokers agree on it.
     ///
     /// # Errors
-    /// When they don't.
+    /// Fails if they do not agree in time.
     pub async fn controller(&self) -> anyhow::Result<u32> {
         let running = self.running();
         within(
@@ -458,7 +462,7 @@ impl World {
     /// Returns the leader of a partition as one broker sees it.
     ///
     /// # Errors
-    /// When it has none, or the broker does not say.
+    /// Fails if there is no leader, or the broker does not respond.
     pub async fn leader_seen_by(&self, broker: u32, place: &Place) -> anyhow::Result<u32> {
         let seen = self
             .get_json(broker, &format!("/admin/topics/{}", place.topic))
@@ -470,10 +474,10 @@ impl World {
         Ok(u32::try_from(leader)?)
     }
 
-    /// Returns the leader of a partition, once some running broker names one.
+    /// Returns the leader of a partition, once some running broker reports one.
     ///
     /// # Errors
-    /// When none does.
+    /// Fails if none does in time.
     pub async fn leader(&self, place: &Place) -> anyhow::Result<u32> {
         let running = self.running();
         within(
@@ -494,10 +498,10 @@ impl World {
         .await
     }
 
-    /// Waits until every publisher got some more records acknowledged.
+    /// Waits until every publisher has had more records acknowledged.
     ///
     /// # Errors
-    /// Names those who didn't in time.
+    /// Lists the publishers that made no progress in time.
     pub async fn progress(&self) -> anyhow::Result<()> {
         let before = self.stage.acked();
         within(
@@ -518,11 +522,12 @@ impl World {
         .await
     }
 
-    /// Waits until every broker runs, is ready, and sees a whole cluster: a controller, all brokers alive, leaders, all
-    /// replicas in sync. Votes, which take half a minute to return, are not waited for.
+    /// Waits until every broker runs, is ready, and sees a healthy cluster: a controller, all
+    /// brokers alive, leaders, all replicas in sync. It does not wait for brokers to regain their
+    /// votes, which takes half a minute.
     ///
     /// # Errors
-    /// Says what is missing at the deadline.
+    /// Reports what is still missing at the deadline.
     pub async fn whole(&self) -> anyhow::Result<()> {
         within("the cluster is whole", scaled(WHOLE_DEADLINE), async || {
             for id in self.cluster.ids() {
@@ -546,7 +551,7 @@ impl World {
         .await
     }
 
-    /// Lets a fault last for a while, while the workload goes on.
+    /// Lets a fault last for a while, while the workload continues.
     pub async fn lasts(&self, duration: Duration) {
         crate::cluster::await_condition::fault_lasts(duration).await;
     }
@@ -593,7 +598,7 @@ fn settings(shape: &Shape) -> Settings {
     }
 }
 
-/// Below this much room, brokers with small volumes refuse records.
+/// The free disk space below which brokers with small volumes reject records.
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
 fn worker(seed: u64) -> Worker {

@@ -1,4 +1,4 @@
-//! The size of SQLite's write-ahead logs, which nothing but the brokers keeps short.
+//! Checks the size of SQLite's write-ahead logs, which only the brokers themselves keep bounded.
 
 use crate::cluster::Cluster;
 use crate::history::History;
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 /// The size above which a broker's write-ahead log counts as unbounded.
 const LIMIT: u64 = 64 << 20;
-/// Time between two looks.
+/// The interval between measurements.
 const BETWEEN: Duration = Duration::from_millis(50);
 
-/// Notes the largest write-ahead log of any broker until it is told to stop.
+/// Records the size of the largest write-ahead log of any broker until `stop` is signaled.
 pub(super) async fn measure(cluster: Arc<Cluster>, stop: Stop) -> History {
     let mut history = History::default();
     while !stop.stopped() {
@@ -27,7 +27,7 @@ pub(super) async fn measure(cluster: Arc<Cluster>, stop: Stop) -> History {
     history
 }
 
-/// Returns what is wrong with the largest that was seen.
+/// Returns a violation if the largest measured write-ahead log exceeds the limit.
 pub(super) fn judge(history: &History) -> Option<Violation> {
     let largest = history.write_ahead_max;
     let what = || format!("a write-ahead log grew to {largest} bytes, past {LIMIT}");

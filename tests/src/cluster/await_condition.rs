@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Time between two looks at a condition.
+/// The interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Returns the factor on all timeouts of brokers and tests: `PUBSUB_TEST_TIMEOUT_SCALE`, 1 unless set.
@@ -13,20 +13,21 @@ pub fn timeout_scale() -> u32 {
         .unwrap_or(1)
 }
 
-/// Returns a duration under [`timeout_scale`].
+/// Returns a duration multiplied by [`timeout_scale`].
 pub fn scaled(duration: Duration) -> Duration {
     duration * timeout_scale()
 }
 
-/// Lets a fault last. Only for that: what a test waits for is awaited by [`eventually`].
+/// Sleeps to let a fault last. Do not use it to wait for a condition, which is what [`eventually`]
+/// is for.
 pub async fn fault_lasts(duration: Duration) {
     tokio::time::sleep(scaled(duration)).await;
 }
 
-/// Looks until `check` succeeds and returns what it gave.
+/// Polls until `check` succeeds, and returns its result.
 ///
 /// # Panics
-/// With the last reason, when it still fails at the (scaled) deadline.
+/// Panics with the last error if `check` still fails at the scaled deadline.
 #[track_caller]
 pub fn eventually<T, F>(what: &str, deadline: Duration, check: F) -> impl Future<Output = T>
 where
@@ -48,10 +49,10 @@ async fn wait<T>(
     }
 }
 
-/// Looks until `check` succeeds and returns what it gave. The deadline is taken as it is.
+/// Polls until `check` succeeds, and returns its result. The deadline is not scaled.
 ///
 /// # Errors
-/// With the last reason, when it still fails at the deadline.
+/// Returns the last error if `check` still fails at the deadline.
 pub async fn within<T>(
     what: &str,
     deadline: Duration,

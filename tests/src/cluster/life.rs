@@ -1,4 +1,4 @@
-//! How a broker's process lives and ends: signals, restarts, and whether it is still there.
+//! Controls broker processes: signals, restarts and liveness checks.
 
 use super::Cluster;
 use super::await_condition::scaled;
@@ -25,18 +25,18 @@ impl Cluster {
         }
     }
 
-    /// Asks a broker to stop (SIGTERM) and waits until it has.
+    /// Sends SIGTERM to a broker and waits until it exits.
     ///
     /// # Errors
-    /// When it doesn't within ten seconds.
+    /// Fails if it does not exit within ten seconds.
     pub async fn sigterm(&self, id: u32) -> anyhow::Result<ExitStatus> {
         self.sigterm_within(id, Duration::from_secs(10)).await
     }
 
-    /// As [`Cluster::sigterm`], with another timeout.
+    /// Like [`Cluster::sigterm`], but with a different timeout.
     ///
     /// # Errors
-    /// The broker still runs after the timeout.
+    /// Fails if the broker is still running after the timeout.
     pub async fn sigterm_within(&self, id: u32, timeout: Duration) -> anyhow::Result<ExitStatus> {
         let mut process = self.take(id);
         process.signal(Signal::TERM)?;
@@ -48,7 +48,7 @@ impl Cluster {
         self.signal(id, Signal::STOP);
     }
 
-    /// Lets a frozen broker go on (SIGCONT).
+    /// Resumes a frozen broker (SIGCONT).
     pub fn sigcont(&self, id: u32) {
         self.signal(id, Signal::CONT);
     }
@@ -62,10 +62,10 @@ impl Cluster {
             .expect("a running process takes signals");
     }
 
-    /// Waits until a broker's process has ended by itself, and forgets it.
+    /// Waits until a broker's process exits by itself, and marks the broker as stopped.
     ///
     /// # Errors
-    /// When it still runs at the deadline.
+    /// Fails if it is still running at the deadline.
     pub async fn wait_ended(&self, id: u32) -> anyhow::Result<ExitStatus> {
         self.take(id)
             .wait_ended(scaled(Duration::from_secs(15)))
@@ -80,10 +80,10 @@ impl Cluster {
         self.start_broker(id);
     }
 
-    /// Checks that a broker that was started has not ended by itself.
+    /// Checks that a started broker has not exited by itself.
     ///
     /// # Errors
-    /// When it has, or was not started.
+    /// Fails if it has exited, or was not started.
     pub fn check_alive(&self, id: u32) -> anyhow::Result<()> {
         let mut brokers = self.lock();
         let process = brokers

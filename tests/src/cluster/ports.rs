@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
-/// Below the ports that the system gives to outgoing connections: one of those must not take a stopped broker's place.
-/// The tests of the clients run at the same time, and use the ports from 20,000.
+/// The range is below the system's ephemeral ports, so that an outgoing connection cannot take a
+/// stopped broker's port. The client tests run at the same time, and use the ports from 20,000.
 const FIRST: u16 = 12_000;
 const LAST: u16 = 19_999;
 
-/// Returns a loopback address that nobody listens on, never the same one twice in one process.
+/// Returns an unused loopback address, never the same one twice in one process.
 ///
 /// # Panics
-/// When none can be found.
+/// If no free port is found.
 pub fn free() -> SocketAddr {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     for _ in 0..1_000 {

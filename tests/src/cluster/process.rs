@@ -1,4 +1,4 @@
-//! Programs under test as child processes: where they are, how they start, how they end.
+//! Locates, starts and stops the programs under test as child processes.
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,15 +11,15 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Returns the path of a program of this workspace, which is built first if it is not there.
+/// Returns the path of a program of this workspace, and builds it first if it is missing.
 ///
 /// # Panics
-/// When it can't be built.
+/// If the build fails.
 pub fn binary(name: &str) -> PathBuf {
     static BUILD: Once = Once::new();
     let program = std::env::current_exe().expect("a running program has a path");
     let directory = program.parent().expect("a program lies in a directory");
-    // Tests lie in target/profile/deps, programs in target/profile.
+    // Test binaries are in `target/<profile>/deps`, and programs in `target/<profile>`.
     let above = directory.parent().filter(|_| directory.ends_with("deps"));
     let profile = above.unwrap_or(directory).to_path_buf();
     let path = profile.join(name);
@@ -56,8 +56,8 @@ fn build(target: &Path) {
     );
 }
 
-/// Ends what is left of a cluster when the test process is gone, however it went: shared clusters live in statics,
-/// which are never dropped.
+/// Cleans up a cluster when the test process exits for any reason. This is needed because shared
+/// clusters are held in statics, which are never dropped.
 #[derive(Debug)]
 pub struct Watchdog {
     pids: Mutex<BTreeSet<u32>>,
@@ -73,10 +73,10 @@ done 2>/dev/null
 rm -rf "$2""#;
 
 impl Watchdog {
-    /// Starts watching over the processes of a cluster whose files are in `dir`; `dir` is removed in the end.
+    /// Starts a watchdog for a cluster whose files are in `dir`. The cleanup also removes `dir`.
     ///
     /// # Errors
-    /// When the shell can't be started.
+    /// Fails if the shell cannot be started.
     pub fn start(dir: &Path) -> anyhow::Result<Arc<Self>> {
         let list = dir.join("pids");
         std::fs::write(&list, "").context("write the list of processes")?;
@@ -86,7 +86,7 @@ impl Watchdog {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // An interrupt at the terminal is for the harness alone, which then ends in order.
+            // Ctrl-C in the terminal should reach only the harness, which then shuts down cleanly.
             .process_group(0)
             .spawn()
             .context("start the watchdog")?;
@@ -115,7 +115,7 @@ impl Drop for Watchdog {
             .take();
         if let Some((mut shell, stdin)) = shell {
             drop(stdin);
-            // The shell removes files at most; nothing depends on how that went.
+            // At this point the shell only removes files, so its exit status does not matter.
             let _ = shell.wait();
         }
     }
@@ -130,10 +130,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program with only the given environment; its output is appended to `log`.
+    /// Starts a program with only the given environment. Its output is appended to `log`.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// Fails if the program cannot be started.
     pub fn start(
         name: &str,
         program: &Path,
@@ -144,10 +144,10 @@ impl Process {
         Self::start_with(name, program, &[], environment, log, watchdog)
     }
 
-    /// As [`Process::start`], with arguments.
+    /// Like [`Process::start`], but with arguments.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// Fails if the program cannot be started.
     pub fn start_with(
         name: &str,
         program: &Path,
@@ -167,7 +167,7 @@ impl Process {
             .env_clear()
             .env("PATH", path)
             .env("RUST_BACKTRACE", "1")
-            // Errors that a program reports in words need no stack.
+            // Ordinary error messages need no backtrace.
             .env("RUST_LIB_BACKTRACE", "0")
             .envs(environment.iter().map(|(key, value)| (key, value)))
             .current_dir(log.parent().expect("the log lies in a directory"))
@@ -209,20 +209,20 @@ impl Process {
         self.end();
     }
 
-    /// Returns how the process ended, or `None` while it runs.
+    /// Returns the exit status, or `None` while the process runs.
     ///
     /// # Errors
-    /// When the system doesn't tell.
+    /// Fails if the status cannot be queried.
     pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         self.child
             .try_wait()
             .with_context(|| format!("ask after {}", self.name))
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits until the process exits by itself.
     ///
     /// # Errors
-    /// When it still runs at the deadline.
+    /// Fails if it is still running at the deadline.
     pub async fn wait_ended(&mut self, deadline: Duration) -> anyhow::Result<ExitStatus> {
         let start = Instant::now();
         loop {
@@ -237,7 +237,7 @@ impl Process {
     }
 
     fn end(&mut self) {
-        // Both fail only for a process that has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let pid = self.child.id();
@@ -253,7 +253,7 @@ impl Drop for Process {
     }
 }
 
-/// Returns what was written to a log from byte `from` on, its last `lines_max` lines at most.
+/// Returns at most the last `lines_max` lines that were written to a log after byte `from`.
 pub fn log_tail(log: &Path, from: u64, lines_max: usize) -> String {
     let mut text = Vec::new();
     let read = File::open(log)

@@ -6,11 +6,11 @@ use std::time::Duration;
 /// What kind of cluster to start.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Brokers have the ids 1 to this.
+    /// The number of brokers. Their ids start at 1.
     pub brokers: u32,
-    /// The founders.
+    /// The founding voters.
     pub voters: Vec<u32>,
-    /// Whether a discovery service runs. Without one, brokers are told the voters by `VOTERS`.
+    /// Whether a discovery service runs. Without one, brokers get the voters from `VOTERS`.
     pub discovery: bool,
     /// Whether brokers are given the list of their peers.
     pub static_peers: bool,
@@ -18,9 +18,10 @@ pub struct Settings {
     pub proxies: bool,
     /// Whether brokers open their Kafka port.
     pub kafka: bool,
-    /// Size of each broker's volume, if it is to be a file system of its own.
+    /// The size of each broker's volume, if it should be a separate file system.
     pub volume_mib: Option<u64>,
-    /// The initial delay of every broker's syncs. Only with one, even of zero, can a test change it later.
+    /// The initial delay of every broker's syncs. A test can change the delay later only if this is
+    /// set, even to zero.
     pub sync_delay: Option<Duration>,
     /// Every broker's soft and hard limit on open files.
     pub open_files: Option<(u64, u64)>,
@@ -31,7 +32,8 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    /// Three brokers that find each other by discovery alone, as in the old system's three terminals.
+    /// Three brokers that find each other only through discovery, as in the legacy system's
+    /// three-terminal setup.
     fn default() -> Self {
         Self {
             brokers: 3,

@@ -16,7 +16,8 @@ pub struct Shared {
     cluster: Mutex<Option<Arc<Cluster>>>,
 }
 
-/// A cluster that a test shares with others. When the test fails, the ends of the logs are printed.
+/// A cluster that a test shares with others. If the test fails, the last lines of the logs are
+/// printed.
 #[derive(Debug)]
 pub struct Common {
     cluster: Arc<Cluster>,
@@ -45,7 +46,7 @@ pub struct Exclusive<'a> {
 }
 
 impl Shared {
-    /// Says what the cluster will be like, once somebody needs it.
+    /// Defines a shared cluster, which is started on first use.
     pub const fn new(settings: fn() -> Settings) -> Self {
         Self {
             settings,
@@ -61,11 +62,12 @@ impl Shared {
         }
     }
 
-    /// Returns the cluster for one test alone, whole and ready. A test that fails takes the cluster with it.
+    /// Returns the cluster, healthy and ready, for exclusive use by one test. If the test fails,
+    /// the cluster is discarded.
     pub async fn exclusive(&'static self) -> Exclusive<'static> {
         let mut place = self.cluster.lock().await;
         let cluster = Arc::clone(self.fill(&mut place).await);
-        // From here on a cluster that does not recover is given up.
+        // Create the guard first, so that a cluster that fails to recover is discarded.
         let exclusive = Exclusive { place, cluster };
         let cluster = &exclusive.cluster;
         if let Some(proxies) = &cluster.proxies {
@@ -93,8 +95,9 @@ impl Shared {
     }
 }
 
-/// Stops the clusters whose tests have ended, and notes which one is `wanted` now. Statics are never dropped, so otherwise the
-/// clusters of all modules would keep running and slow down later tests. A stopped cluster is started anew on demand.
+/// Stops the clusters whose tests have finished, and records which one is `wanted` now. Statics are
+/// never dropped, so otherwise the clusters of all modules would keep running and slow down later
+/// tests. A stopped cluster is restarted on demand.
 fn stop_idle(wanted: Option<&'static Shared>) {
     static STARTED: std::sync::Mutex<Vec<(&Shared, Instant)>> = std::sync::Mutex::new(Vec::new());
     let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -122,7 +125,7 @@ impl Deref for Exclusive<'_> {
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The last holder drops it, which prints the logs and ends the processes.
+            // The last holder drops the cluster, which prints the logs and stops the processes.
             *self.place = None;
         }
     }

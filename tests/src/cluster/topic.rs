@@ -14,26 +14,22 @@ use std::time::Duration;
 /// How long replicas may take to become equal after faults have ended.
 pub const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 
-/// One record as a broker shows it.
+/// One record as a broker returns it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stored {
-    /// Its offset.
     pub offset: u64,
-    /// Its timestamp.
     pub ts_ms: i64,
     /// Its key, `null` if it has none.
     pub key: Value,
-    /// Its value.
     pub value: Value,
-    /// Its headers.
     pub headers: Value,
 }
 
 impl Stored {
-    /// Reads a record of a poll answer.
+    /// Parses a record from a poll response.
     ///
     /// # Errors
-    /// When `offset` or `ts_ms` is missing.
+    /// Fails if `offset` or `ts_ms` is missing.
     pub fn of(record: &Value) -> anyhow::Result<Self> {
         Ok(Self {
             offset: record["offset"]
@@ -54,10 +50,10 @@ pub fn unique(name: &str) -> String {
     format!("{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Returns the records of a poll answer, which must be contiguous.
+/// Returns the records of a poll response.
 ///
 /// # Errors
-/// When they are not.
+/// Fails if their offsets are not contiguous.
 pub fn records_of(answer: &Value) -> anyhow::Result<Vec<Stored>> {
     let list = answer["records"]
         .as_array()
@@ -72,12 +68,11 @@ pub fn records_of(answer: &Value) -> anyhow::Result<Vec<Stored>> {
     }
 }
 
-/// A topic with one partition, unless it was made with more.
+/// A topic with one partition, unless it was created with more.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// Its name.
     pub name: String,
-    /// Where it is.
+    /// The brokers that host the topic.
     pub cluster: Arc<dyn Brokers>,
     http: Http,
 }
@@ -103,7 +98,7 @@ impl Topic {
         topic
     }
 
-    /// Names a topic without creating it.
+    /// Returns a handle for a topic without creating it.
     pub fn named(cluster: &Arc<impl Brokers + 'static>, name: &str) -> Self {
         let cluster: Arc<dyn Brokers> = cluster.clone();
         Self {
@@ -118,10 +113,10 @@ impl Topic {
         format!("{}/topics/{}/{rest}", self.cluster.url(via), self.name)
     }
 
-    /// Publishes a body as it is.
+    /// Publishes a raw request body.
     ///
     /// # Errors
-    /// When no answer came.
+    /// Fails if there is no response.
     pub async fn post(&self, via: u32, query: &str, content: Content) -> anyhow::Result<Answer> {
         self.http
             .send("POST", &self.url(via, &format!("publish{query}")), content)
@@ -151,7 +146,7 @@ impl Topic {
     /// Publishes many values in one request and returns the offset of the first.
     ///
     /// # Panics
-    /// When they aren't acknowledged, or not in one piece.
+    /// If they are not acknowledged, or their offsets are not contiguous.
     pub async fn publish_many(&self, via: u32, values: impl IntoIterator<Item = Value>) -> u64 {
         let records: Vec<Value> = values
             .into_iter()
@@ -176,19 +171,19 @@ impl Topic {
         offsets[0]
     }
 
-    /// Polls; `query` is added to the request.
+    /// Polls the topic. `query` is added to the request.
     ///
     /// # Errors
-    /// When no answer came.
+    /// Fails if there is no response.
     pub async fn poll(&self, via: u32, query: &str) -> anyhow::Result<Answer> {
         let url = format!("{}/poll?topic={}&{query}", self.cluster.url(via), self.name);
         self.http.get(&url).await
     }
 
-    /// Commits for a group's member.
+    /// Commits an offset for a group's member.
     ///
     /// # Errors
-    /// When no answer came.
+    /// Fails if there is no response.
     pub async fn commit(
         &self,
         via: u32,
@@ -204,17 +199,17 @@ impl Topic {
     /// Joins a group.
     ///
     /// # Errors
-    /// When no answer came.
+    /// Fails if there is no response.
     pub async fn subscribe(&self, via: u32, group: &str, consumer: &str) -> anyhow::Result<Answer> {
         let url = format!("{}/subscribe", self.cluster.url(via));
         let body = json!({"topic": self.name, "group_id": group, "consumer_id": consumer});
         self.http.post_json(&url, &body).await
     }
 
-    /// Returns what `/replicas/{topic}` says.
+    /// Returns the response body of `/replicas/{topic}`.
     ///
     /// # Errors
-    /// When it doesn't answer with 200 soon.
+    /// Fails unless the broker responds with 200 in time.
     pub async fn replicas(&self, via: u32) -> anyhow::Result<Value> {
         let url = format!("{}/replicas/{}", self.cluster.url(via), self.name);
         let answer = self
@@ -277,18 +272,19 @@ impl Topic {
         .await;
     }
 
-    /// Reads the committed records of partition 0 that a broker's own replica holds, from `from` on, and its high watermark.
+    /// Reads the committed records of partition 0 from a broker's own replica, starting at `from`.
+    /// Also returns the replica's high watermark.
     ///
     /// # Errors
-    /// When it can't be read now.
+    /// Fails if the replica cannot be read now.
     pub async fn local(&self, id: u32, from: u64) -> anyhow::Result<(Vec<Stored>, u64)> {
         self.local_partition(id, 0, from).await
     }
 
-    /// The same of any partition.
+    /// Like `local`, but for any partition.
     ///
     /// # Errors
-    /// When it can't be read now.
+    /// Fails if the replica cannot be read now.
     pub async fn local_partition(
         &self,
         id: u32,

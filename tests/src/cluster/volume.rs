@@ -1,7 +1,8 @@
-//! What can happen to a broker's volume: it is lost, goes back in time, is mixed up with another, is full, or is slow.
+//! Volume faults: a broker's volume is lost, rolled back, swapped with another, full or slow.
 //!
-//! Full and slow volumes are file systems of their own on loop devices, which takes root and the programs `mkfs.ext4`,
-//! `mount` and `fsfreeze`. Frozen, a file system holds back every write and sync, as a disk does that does not answer.
+//! Full and slow volumes are separate file systems on loop devices, which requires root and the
+//! programs `mkfs.ext4`, `mount` and `fsfreeze`. A frozen file system blocks every write and sync,
+//! like an unresponsive disk.
 
 use super::Cluster;
 use anyhow::{Context, bail};
@@ -57,7 +58,8 @@ fn append_to_the_last_byte(mut file: File) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A file system of its own in the place of a broker's data directory. Unmounted when dropped.
+/// A separate file system that is mounted at a broker's data directory. It is unmounted when
+/// dropped.
 #[derive(Debug)]
 pub struct Volume {
     at: PathBuf,
@@ -65,10 +67,10 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Makes and mounts one of `mib` MiB for a broker that has not been started yet.
+    /// Creates and mounts a file system of `mib` MiB for a broker that has not been started yet.
     ///
     /// # Errors
-    /// When this user or system can't; nothing is left behind then.
+    /// Fails, leaving nothing behind, if this user or system cannot mount one.
     pub fn mount(at: &Path, mib: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(at).context("make the place of the volume")?;
         let volume = Self {
@@ -86,28 +88,28 @@ impl Volume {
         Ok(volume)
     }
 
-    /// Returns whether volumes can be mounted and frozen here.
+    /// Checks that volumes can be mounted and frozen on this machine.
     ///
     /// # Errors
-    /// Says why not.
+    /// Returns the reason if they cannot.
     pub fn possible(directory: &Path) -> anyhow::Result<()> {
         let volume = Self::mount(&directory.join("data-trial"), 8)?;
         volume.freeze()?;
         volume.thaw()
     }
 
-    /// Holds every write back.
+    /// Blocks all writes.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if `fsfreeze` fails.
     pub fn freeze(&self) -> anyhow::Result<()> {
         run("fsfreeze", &["-f", text(&self.at)])
     }
 
-    /// Lets writes go on.
+    /// Unblocks writes.
     ///
     /// # Errors
-    /// When the system refuses, e.g. because it is not frozen.
+    /// Fails if `fsfreeze` fails, for example because the volume is not frozen.
     pub fn thaw(&self) -> anyhow::Result<()> {
         run("fsfreeze", &["-u", text(&self.at)])
     }
@@ -116,17 +118,18 @@ impl Volume {
         self.at.join("filler")
     }
 
-    /// Takes all room but `left` bytes.
+    /// Fills the volume until only `left` bytes are free.
     ///
     /// # Errors
-    /// When there is less left already.
+    /// Fails if less than that is already free.
     pub fn fill(&self, left: u64) -> anyhow::Result<()> {
         let free = rustix::fs::statvfs(&self.at).context("ask for the room left")?;
         let bytes = (free.f_bavail * free.f_frsize)
             .checked_sub(left)
             .context("there is less room already")?;
         let filler = File::create(self.filler()).context("make the filler")?;
-        // The file system needs some of the room itself, and may give back less than it says.
+        // The file system needs some space for itself, and may provide less than it reports as
+        // free.
         let most = bytes.saturating_sub(1 << 20);
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, most.max(1))
             .context("take the room")?;
@@ -136,10 +139,10 @@ impl Volume {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space that `fill` used.
     ///
     /// # Errors
-    /// When it was not taken.
+    /// Fails if the volume was not filled.
     pub fn clear(&self) -> anyhow::Result<()> {
         std::fs::remove_file(self.filler()).context("remove the filler")
     }
@@ -147,7 +150,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // A volume that is not frozen, not mounted or not there any more is no reason to complain.
+        // Ignore errors, because the volume may not be frozen, mounted or present any more.
         let _ = self.thaw();
         let _ = run("umount", &["-l", text(&self.at)]);
         let _ = std::fs::remove_file(&self.image);
@@ -155,10 +158,10 @@ impl Drop for Volume {
 }
 
 impl Cluster {
-    /// Does something to the volume of a broker.
+    /// Calls `act` with a broker's volume.
     ///
     /// # Errors
-    /// Those of `act`, and when the settings asked for no volumes.
+    /// Fails if `act` fails, or if the settings did not enable separate volumes.
     pub fn volume(
         &self,
         id: u32,
@@ -175,34 +178,34 @@ impl Cluster {
         self.dir().join(format!("copy-of-data{id}"))
     }
 
-    /// Copies the volume of a broker that does not run.
+    /// Copies the volume of a stopped broker.
     ///
     /// # Errors
-    /// When it can't be copied.
+    /// Fails if the volume cannot be copied.
     ///
     /// # Panics
-    /// When the broker runs.
+    /// If the broker is running.
     pub fn copy_volume(&self, id: u32) -> anyhow::Result<()> {
         assert!(!self.is_running(id), "a volume in use is not copied");
         copy(&self.place(id).data, &self.aside(id))
     }
 
-    /// Puts the copy made before in the place of the volume of a broker that does not run.
+    /// Replaces the volume of a stopped broker with the copy that was made earlier.
     ///
     /// # Errors
-    /// When it can't be.
+    /// Fails if the copy cannot be moved into place.
     pub fn roll_volume_back(&self, id: u32) -> anyhow::Result<()> {
         self.wipe(id);
         std::fs::rename(self.aside(id), self.place(id).data).context("put the copy in place")
     }
 
-    /// Exchanges the volumes of two brokers that do not run.
+    /// Swaps the volumes of two stopped brokers.
     ///
     /// # Errors
-    /// When they can't be.
+    /// Fails if a volume cannot be moved.
     ///
     /// # Panics
-    /// When one of them runs.
+    /// If either broker is running.
     pub fn swap_volumes(&self, one: u32, other: u32) -> anyhow::Result<()> {
         assert!(
             !self.is_running(one) && !self.is_running(other),
@@ -218,10 +221,11 @@ impl Cluster {
         std::fs::rename(&between, &second).context("move the first volume")
     }
 
-    /// Ends all processes and moves everything of this cluster to `to`, so that it outlives the harness.
+    /// Kills all processes and copies the cluster's directory to `to`, so that it outlives the
+    /// harness.
     ///
     /// # Errors
-    /// When it can't be moved.
+    /// Fails if the directory cannot be copied.
     pub fn keep(&self, to: &Path) -> anyhow::Result<()> {
         for id in self.ids().into_iter().filter(|id| self.is_running(*id)) {
             self.kill9(id);

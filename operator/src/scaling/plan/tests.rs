@@ -46,7 +46,7 @@ fn entry(seen: &mut Seen, broker: u32) -> Option<&mut BrokerDescription> {
         .find(|entry| id(entry) == broker)
 }
 
-/// Does a step, and checks that it loses nothing.
+/// Performs a step, and checks that it loses no data.
 fn perform(step: &Step, seen: &mut Seen) {
     match *step {
         Step::Scale(count) => {
@@ -81,7 +81,7 @@ fn perform(step: &Step, seen: &mut Seen) {
     describe(seen);
 }
 
-/// Lets Kubernetes and the controller do one thing for a broker.
+/// Simulates one step of progress by Kubernetes or the controller for a broker.
 fn progress(seen: &mut Seen, id: u32) {
     let runs = seen.pods.contains(&id);
     if runs != (id <= seen.replicas) {
@@ -161,7 +161,7 @@ fn brokers_are_drained_together_then_stopped_and_forgotten_after_their_claims() 
 #[test]
 fn voters_are_never_removed_even_while_one_has_no_vote() {
     let mut seen = cluster(5);
-    // Without `lookup`, the chart takes the wanted count for the number of founders.
+    // Without Helm's `lookup`, the chart uses the wanted count as the number of founders.
     let rendered = Wanted {
         brokers: 2,
         founders: 2,

@@ -5,7 +5,7 @@ use pubsub_core::group::work::Settings;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// What the brokers have for `Topic` objects of namespace `n`, each with two partitions.
+/// Returns the brokers' topics for `Topic` objects in namespace `n`, each with two partitions.
 fn owned(names: &[(&str, &str)]) -> Known {
     let found = |(object, name): &(&str, &str)| {
         let key = Key {
@@ -44,7 +44,7 @@ fn refused(planned: Result<Wanted, Outcome>) -> (&'static str, String) {
     }
 }
 
-/// A group that works on a topic as if nobody had said how.
+/// Returns the status of a group that consumes a topic with default settings.
 fn working_on(topic: &str) -> Value {
     let Settings {
         max_attempts,

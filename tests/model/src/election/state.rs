@@ -1,8 +1,8 @@
-//! What the model of the election consists of.
+//! The state types of the election model.
 
 use std::collections::BTreeSet;
 
-/// A data volume with the process that runs on it. Several volumes may bear one broker id.
+/// A data volume with the process that runs on it. Several volumes may share one broker id.
 pub type Volume = u8;
 /// A set of volumes, one bit each.
 pub type Volumes = u8;
@@ -16,27 +16,27 @@ pub struct Change {
     pub epoch: u8,
     /// Volume of that controller.
     pub by: Volume,
-    /// Who votes from here on.
+    /// The voters after this change.
     pub voters: Volumes,
 }
 
-/// What a volume does about the controller's role. Lost when the process ends.
+/// A volume's role in the election. It is lost when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Neither claims nor leads.
     Follower,
     /// Collects promises, and the freshest image that came with them.
     Claiming {
-        /// Who promised.
+        /// The volumes that promised.
         grants: Volumes,
-        /// The freshest image of theirs.
+        /// The freshest of their images.
         best: Image,
     },
     /// Has proposed its newest image.
     Leading {
-        /// Who accepted it.
+        /// The volumes that accepted the image.
         accepted: Volumes,
-        /// A majority did.
+        /// Whether a majority accepted it.
         committed: bool,
     },
 }
@@ -46,13 +46,12 @@ pub enum Role {
 pub struct Voter {
     /// Promised epoch.
     pub epoch: u8,
-    /// Broker id that has the promise.
+    /// The volume that was given the promise, or its broker id under `PromiseNamesBroker`.
     pub voted_for: Option<u8>,
     /// Accepted image.
     pub accepted: Image,
-    /// What the process does.
     pub role: Role,
-    /// The volume came back empty: no storage id in an image is its own.
+    /// The volume came back empty, so its storage id is in no image.
     pub lost: bool,
     /// The volume came back as an older copy of itself.
     pub rolled_back: bool,
@@ -78,7 +77,7 @@ pub enum Message {
         from: Volume,
         image: Image,
     },
-    /// Names the asked place by its image's length; the epoch is the image's.
+    /// The receiver uses only the image's position, which is its epoch and length.
     Accepted { from: Volume, to: u8, image: Image },
 }
 

@@ -1,11 +1,11 @@
-//! What the model of the replication consists of.
+//! The state types of the replication model.
 
 use std::collections::BTreeSet;
 
 /// Replicas of the partition.
 pub const REPLICAS: usize = 3;
 
-/// A record: the leader epoch that wrote it, and a number of its own.
+/// A record: the leader epoch that wrote it, and a unique number.
 pub type Record = (u8, u8);
 /// A set of replicas, one bit each.
 pub type Set = u8;
@@ -20,12 +20,12 @@ pub struct Entry {
     pub registered: [u8; REPLICAS],
 }
 
-/// One term of leading.
+/// A leader's state during one term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leading {
     pub isr: Set,
     pub part_epoch: u8,
-    /// Everyone whom an open wish would add.
+    /// The replicas that a pending ISR change request would add.
     pub adding: Set,
     pub matched: [u8; REPLICAS],
     /// Log end when the term began.
@@ -43,7 +43,7 @@ pub struct Replica {
     pub leading: Option<Leading>,
     /// Which process of the broker this is.
     pub process: u8,
-    /// The volume was lost, and the controller has not been told yet.
+    /// The volume was lost, and the controller does not know that yet.
     pub emptied: bool,
 }
 
@@ -72,13 +72,13 @@ pub enum Message {
     },
 }
 
-/// Everything at one moment.
+/// The complete state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub entry: Entry,
     pub replicas: Vec<Replica>,
     pub sent: BTreeSet<Message>,
-    /// What any leader ever committed.
+    /// All records that any leader ever committed.
     pub committed: Vec<Record>,
     /// Two leaders committed different records at one offset.
     pub forked: bool,

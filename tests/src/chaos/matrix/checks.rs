@@ -1,4 +1,4 @@
-//! What must hold while a fault lasts.
+//! The checks that must pass while a fault lasts.
 
 use super::RECOVERY;
 use super::alerts::Alerts;
@@ -48,7 +48,8 @@ pub(super) async fn serves(
     Ok(())
 }
 
-/// Checks that every broker that a Kubernetes Service would still use serves, as curl needs it: without a retry.
+/// Checks that every broker that a Kubernetes Service would still route to serves requests without
+/// a retry, as a client such as curl needs.
 pub(super) async fn ready_brokers_serve(
     world: &World,
     injection: &Injection,
@@ -166,7 +167,8 @@ fn is_series_of(entry: &Value, line: &str) -> bool {
         && ["broker", "cause", "peer"].into_iter().all(has_label)
 }
 
-/// Returns the workload's clients that had no success in the second half of a fault. Earlier ones can precede its effect.
+/// Returns the workload's clients that had no successful request in the second half of a fault.
+/// Earlier successes may precede the fault's effect.
 pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
     let allowed =
         u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// In each direction.
+/// The added latency in each direction.
 const SLOW_LINK: Duration = Duration::from_millis(500);
 /// A throttled process is stopped for less than a broker's session, so that it keeps missing only some heartbeats.
 const STOPPED: Duration = Duration::from_millis(900);
@@ -18,15 +18,16 @@ pub(super) enum Fault {
     DiskSlow,
     DiskHung,
     DiskFull,
-    /// From all brokers.
+    /// Cut off from all brokers.
     CutOff,
-    /// From all brokers and discovery.
+    /// Cut off from all brokers and from discovery.
     Isolated,
-    /// Other brokers cannot connect to it.
+    /// Other brokers cannot connect to the broker.
     NoInbound,
-    /// It cannot connect to other brokers.
+    /// The broker cannot connect to other brokers.
     NoOutbound,
-    /// From all brokers but the controller. The controller itself keeps one follower.
+    /// Cut off from all brokers except the controller. If the victim is the controller, it keeps
+    /// its link to one follower.
     ReplicasCut,
     OneLink,
     NetworkSlow,
@@ -67,7 +68,7 @@ impl Fault {
         }
     }
 
-    /// Returns the causes that describe it correctly.
+    /// Returns the causes that the cluster may correctly report for this fault.
     fn causes(self) -> &'static [&'static str] {
         match self {
             Self::DiskSlow => &["disk_slow"],

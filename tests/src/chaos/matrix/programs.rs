@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 pub(super) const PARTITIONS: u32 = 3;
 const LINE_INTERVAL: Duration = Duration::from_millis(100);
-/// For starting, and for finishing once the fault is healed.
+/// The timeout for starting, and for finishing once the fault is healed.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Pubsub's clients wait for a long poll, and then for their response timeout.
@@ -178,7 +178,8 @@ impl Programs {
         Ok(programs)
     }
 
-    /// Checks that the lines up to the cluster's recovery arrive within the clients' request timeouts.
+    /// Checks that all lines published before the cluster's recovery arrive within the clients'
+    /// request timeouts.
     pub(super) async fn follow(&self, world: &World) -> anyhow::Result<()> {
         world.lasts(RECOVERY).await;
         let (recovered, lines) = (Instant::now(), self.lines.load(Ordering::Relaxed));

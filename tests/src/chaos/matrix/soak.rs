@@ -28,10 +28,10 @@ pub enum Soak {
 }
 
 impl Soak {
-    /// Runs on a cluster of its own. If it fails, its data and logs are copied into `keep`.
+    /// Runs on its own cluster. If it fails, its data and logs are copied into `keep`.
     ///
     /// # Errors
-    /// The cluster or a client did not start.
+    /// Fails if the cluster or a client does not start.
     pub async fn run(
         self,
         duration: Duration,
@@ -92,7 +92,8 @@ async fn keeps_serving(world: &World, duration: Duration) -> anyhow::Result<()> 
     let started = Instant::now();
     let first = controller_epoch(world).await?;
 
-    // A controller that was elected beforehand could hide that no election succeeds any more.
+    // Force an election. A controller that was elected beforehand could hide that elections no
+    // longer succeed.
     let controller = world.controller().await?;
     world.fault(format!("restart the controller, broker {controller}"), None);
     world.cluster.restart(controller);
