@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The feature level from which records can be cancelled: older brokers publish them without an intent.
+/// The feature level from which records can be cancelled: older brokers publish them without an
+/// intent.
 pub const CANCEL_LEVEL: u16 = 8;
 
 /// The initial backoff before a failed delivery is retried, in milliseconds. It doubles with each
@@ -72,7 +73,8 @@ pub enum Outcome {
 /// [`Delays::cancel`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Publish [`delivery::batches`] of these records, log them as done, and call [`Delays::finish`].
+    /// Publish [`delivery::batches`] of these records, log them as done, and call
+    /// [`Delays::finish`].
     Deliver(Claim),
     /// Append [`records::intents`].
     Claim(Vec<Claim>),

@@ -194,7 +194,8 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
-    /// Returns whether a lost response leaves the outcome unknown. Any other request can be repeated without harm.
+    /// Returns whether a lost response leaves the outcome unknown. Any other request can be
+    /// repeated without harm.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Commit { .. }

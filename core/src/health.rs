@@ -27,7 +27,8 @@ pub const ALLOWANCE_MS_MAX: u64 = 1_500;
 /// get none.
 pub const ALLOWANCE_STEP_MS: u64 = 50;
 
-/// The time between two reports. In a large cluster it grows, so that a broker sends at most 50 per second.
+/// The time between two reports. In a large cluster it grows, so that a broker sends at most 50 per
+/// second.
 const REPORT_MS: u64 = 500;
 const REPORT_MS_PER_BROKER: u64 = 20;
 /// A link counts as down after this many consecutive missed reports. That takes longer than fencing
@@ -47,7 +48,8 @@ const SLOW_FACTOR: u64 = 4;
 const SLOW_SYNC_MS: u64 = 200;
 const SLOW_PAUSE_MS: u64 = 400;
 const SLOW_ROUND_TRIP_MS: u64 = 250;
-/// A fault keeps its effect for this long after it has ended, and four times as long after each recurrence.
+/// A fault keeps its effect for this long after it has ended, and four times as long after each
+/// recurrence.
 const HOLD_MS: u64 = 2_000;
 const HOLD_MS_MAX: u64 = 300_000;
 /// A fault that has been absent for this long counts as new again.

@@ -44,7 +44,8 @@ pub enum Invariant {
     W2,
     /// No record or offset of an aborted or undecided transaction is read as committed.
     X1,
-    /// A transaction commits in all its partitions and groups or in none, and an acknowledged commit is kept.
+    /// A transaction commits in all its partitions and groups or in none, and an acknowledged
+    /// commit is kept.
     X2,
     /// A fenced producer commits nothing.
     X3,
@@ -52,11 +53,13 @@ pub enum Invariant {
     X4,
     /// A replica's transaction state is determined by its log.
     X5,
-    /// A rebalance starts a move only in a healthy cluster, and never lowers the number of replicas.
+    /// A rebalance starts a move only in a healthy cluster, and never lowers the number of
+    /// replicas.
     B1,
     /// Every replica is on a registered broker.
     B2,
-    /// Data is removed only after a tombstone or a move, or below a log start that is not above the high watermark.
+    /// Data is removed only after a tombstone or a move, or below a log start that is not above the
+    /// high watermark.
     T1,
     /// After faults stop, leadership and ISRs recover.
     V1,

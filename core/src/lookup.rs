@@ -51,7 +51,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Returns the offsets to read next, or `None` if the index has everything that a lookup in this view must find.
+    /// Returns the offsets to read next, or `None` if the index has everything that a lookup in
+    /// this view must find.
     pub fn unread(&self, view: &ReplicaView) -> Option<Range<Offset>> {
         let stable = self.stable_end.max(view.log_start)..view.last_stable();
         let plain = self.plain_end.max(stable.start)..view.high_watermark;

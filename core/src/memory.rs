@@ -1,37 +1,47 @@
-//! The rules of a broker's memory budget: which share a request uses, which reader reads next and how much, and which
-//! connections are closed when readers have to wait.
+//! The rules of a broker's memory budget: which share a request uses, which reader reads next and
+//! how much, and which connections are closed when readers have to wait.
 //!
-//! A reader reserves the size of its topic's largest batch just before it reads, shrinks the lease to the size of its response, and
-//! releases it when the response is written. It never waits while it holds a lease, neither for records nor for more memory.
+//! A reader reserves the size of its topic's largest batch just before it reads, shrinks the lease
+//! to the size of its response, and releases it when the response is written. It never waits while
+//! it holds a lease, neither for records nor for more memory.
 
 use crate::Mono;
 use crate::limits::{BATCH_BYTES_MAX, BODIES_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// Bytes reserved for a read of ordinary topics. However little is wanted, a read returns a whole batch.
+/// Bytes reserved for a read of ordinary topics. However little is wanted, a read returns a whole
+/// batch.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
-/// How long a reader waits for memory, unless it would wait longer for records, ms. Less than a group session.
+/// How long a reader waits for memory, unless it would wait longer for records, ms. Less than a
+/// group session.
 pub const READ_WAIT_MS: u64 = 5_000;
-/// A response is written in pieces of this many bytes, and each one counts as progress.
+/// A response is written in chunks of this many bytes, and each chunk counts as progress.
 pub const PIECE_BYTES: usize = 128 << 10;
-/// A connection that receives a response within this time has [`Priority::Prompt`] for its next one, ms.
+/// A connection that receives a response within this time has [`Priority::Prompt`] for its next
+/// one, ms.
 pub const PROMPT_MS: u64 = 2_000;
-/// A response without progress for this long is stalled, ms.
+/// A response that makes no progress for this many milliseconds counts as stalled.
 const STALLED_MS: u64 = 2_000;
-/// So is one that is still incomplete after this long, ms: a trickle must not keep memory from others either.
+/// So is one that is still incomplete after this long, ms: a trickle must not keep memory from
+/// others either.
 const OVERDUE_MS: u64 = 10_000;
-/// With more unsent bytes than this the budget is congested: clients, not the disk, are the bottleneck.
+/// With more unsent bytes than this the budget is congested: clients, not the disk, are the
+/// bottleneck.
 const CONGESTED_BYTES: usize = 32 << 20;
-/// While it is congested, a reader that has waited this long is part of a backlog, ms.
+/// While the budget is congested, a reader that has waited this many milliseconds is part of the
+/// backlog.
 const BACKLOG_MS: u64 = 500;
-/// Bytes that the backlog leaves free, so that a reader that arrives later does not wait for it.
+/// The number of bytes that the backlog must leave free, so that a newly arrived reader does not
+/// wait behind it.
 const HEADROOM_BYTES: usize = 16 << 20;
-/// The smallest size limit given to a response, bytes. It fits in a socket's buffer, and so holds no memory.
+/// The smallest size limit given to a response, bytes. It fits in a socket's buffer, and so holds
+/// no memory.
 const GRANT_BYTES_MIN: usize = 32 << 10;
-/// Largest request of [`Share::Medium`], bytes.
+/// The maximum size of a request in [`Share::Medium`], in bytes.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// A part of the budget for requests. Requests of one share never wait for those of another, whatever their protocol.
+/// A part of the budget for requests. Requests of one share never wait for those of another,
+/// whatever their protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Share {
@@ -46,7 +56,7 @@ pub enum Share {
 }
 
 impl Share {
-    /// All shares, in the order of their numbers.
+    /// All shares, in the order of their discriminants.
     pub const ALL: [Self; 4] = [Self::Login, Self::Small, Self::Medium, Self::Large];
 
     /// Returns the share of an authenticated request of this length.
@@ -58,7 +68,7 @@ impl Share {
         }
     }
 
-    /// Returns its size in bytes.
+    /// Returns the size of the share in bytes.
     pub fn bytes(self) -> usize {
         match self {
             Self::Login | Self::Small | Self::Medium => BODIES_BYTES_MAX / 4,
@@ -67,22 +77,25 @@ impl Share {
     }
 }
 
-/// Whose response it is. An earlier variant is served first, and may use memory that the later ones may not.
+/// Whose response it is. An earlier variant is served first, and may use memory that the later ones
+/// may not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Priority {
-    /// Another broker's. It holds a lease of its own meanwhile, so two full brokers would otherwise wait for each other.
+    /// Another broker's. It holds a lease of its own meanwhile, so two full brokers would otherwise
+    /// wait for each other.
     Peer,
-    /// That of a connection that received its last response promptly.
+    /// A response on a connection that received its last response promptly.
     Prompt,
-    /// That of a new or slow connection.
+    /// A response on a new or slow connection.
     Other,
 }
 
 impl Priority {
     const ALL: [Self; 3] = [Self::Peer, Self::Prompt, Self::Other];
 
-    /// Returns up to how many bytes all responses together may grow for one of this priority.
+    /// Returns the total size of all responses, in bytes, up to which a response of this priority
+    /// is admitted.
     pub fn ceiling(self) -> usize {
         match self {
             Self::Peer => 128 << 20,
@@ -92,7 +105,7 @@ impl Priority {
     }
 }
 
-/// Identifies a lease, or a reader that waits for one. Later ones are greater.
+/// Identifies a lease, or a reader that is waiting for one. Ids increase over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(u64);
 
@@ -107,30 +120,33 @@ struct Lease {
 #[derive(Debug, Default)]
 pub struct Responses {
     leases: BTreeMap<LeaseId, Lease>,
-    /// Since when readers wait, and for how many bytes, by priority.
+    /// The waiting readers by priority, each with the start of its wait and the bytes that it
+    /// needs.
     waiting: [BTreeMap<LeaseId, (Mono, usize)>; 3],
     used: usize,
-    /// The part of `used` that waits for clients.
+    /// The part of `used` that is waiting for clients to read it.
     unsent: usize,
-    /// Whether a response was refused since the last [`Self::stalled`].
+    /// Whether a response was rejected since the last call to [`Self::stalled`].
     refused: bool,
-    /// Whether readers have been waiting ever since connections were closed. The congestion returns as soon as they are served.
+    /// Whether readers have been waiting ever since connections were closed. The congestion returns
+    /// as soon as they are served.
     has_backlog: bool,
     last: u64,
 }
 
 impl Responses {
-    /// Returns the bytes of all leases.
+    /// Returns the total size of all leases, in bytes.
     pub fn used(&self) -> usize {
         self.used
     }
 
-    /// Returns how many readers wait.
+    /// Returns the number of waiting readers.
     pub fn waiting(&self) -> usize {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
-    /// Asks for the bytes of one read, and returns whether they were granted. If not, [`Self::admit`] returns the id later.
+    /// Asks for the bytes of one read, and returns whether they were granted. If not,
+    /// [`Self::admit`] returns the id later.
     pub fn reserve(&mut self, now: Mono, priority: Priority, bytes: usize) -> (LeaseId, bool) {
         let id = self.next_id();
         let is_first = self.is_congested() || self.waiting[priority as usize].is_empty();
@@ -145,8 +161,8 @@ impl Responses {
 
     /// Grants the next waiting reader its lease, if there is memory for it.
     ///
-    /// Readers are served in order of arrival. While the budget is congested the newest is served first: the older ones are
-    /// probably part of the flood that caused it.
+    /// Readers are served in order of arrival. While the budget is congested the newest is served
+    /// first: the older ones are probably part of the flood that caused it.
     pub fn admit(&mut self, now: Mono) -> Option<LeaseId> {
         self.has_backlog &= self.waiting() > 0;
         let is_congested = self.is_congested();
@@ -169,8 +185,9 @@ impl Responses {
         Some(id)
     }
 
-    /// Returns the size limit of a response that may be read now. It shrinks as unsent responses accumulate, and for new
-    /// connections also as reads do: a flood of them would otherwise fill the links to other brokers.
+    /// Returns the size limit of a response that may be read now. It shrinks as unsent responses
+    /// accumulate, and for new connections also as reads do: a flood of them would otherwise fill
+    /// the links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
         let taken = if priority == Priority::Other {
             self.used
@@ -181,9 +198,10 @@ impl Responses {
         wanted.min((free / 8).max(GRANT_BYTES_MIN))
     }
 
-    /// Leases memory for a response that exists already; `None` if it must be dropped.
+    /// Leases memory for a response that already exists. Returns `None` if the response must be
+    /// dropped.
     pub fn hold(&mut self, priority: Priority, bytes: usize) -> Option<LeaseId> {
-        // One that is larger than the whole budget is sent unless the budget is congested.
+        // A response that is larger than the whole budget is sent unless the budget is congested.
         if self.unsent + bytes.min(CONGESTED_BYTES) > priority.ceiling() {
             self.refused = true;
             return None;
@@ -198,7 +216,7 @@ impl Responses {
         id
     }
 
-    /// Sets a lease to the size that it really has.
+    /// Sets a lease to its actual size.
     pub fn resize(&mut self, id: LeaseId, bytes: usize) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -210,7 +228,7 @@ impl Responses {
         lease.bytes = bytes;
     }
 
-    /// Notes that a response waits for its client from now on.
+    /// Records that a response is now being sent and waits for its client.
     pub fn send(&mut self, now: Mono, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -220,7 +238,7 @@ impl Responses {
         }
     }
 
-    /// Notes that a client has accepted a piece of its response.
+    /// Records that a client has accepted a chunk of its response.
     pub fn progress(&mut self, now: Mono, id: LeaseId) {
         if let Some(Lease {
             sending: Some((_, progressed)),
@@ -231,7 +249,7 @@ impl Responses {
         }
     }
 
-    /// Ends a lease, or the wait for it.
+    /// Releases a lease, or cancels the wait for it.
     pub fn release(&mut self, id: LeaseId) {
         self.resize(id, 0);
         if self.leases.remove(&id).is_none() {
@@ -241,8 +259,8 @@ impl Responses {
         }
     }
 
-    /// Returns the responses whose connections must be closed: none unless others need memory, and otherwise the longest
-    /// stalled ones, as many as end the congestion.
+    /// Returns the responses whose connections must be closed: none unless others need memory, and
+    /// otherwise the longest stalled ones, as many as end the congestion.
     pub fn stalled(&mut self, now: Mono) -> Vec<LeaseId> {
         let is_needed = std::mem::take(&mut self.refused) || self.waiting() > 0;
         if !is_needed || self.unsent <= CONGESTED_BYTES {
@@ -301,7 +319,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Fills what new connections may use with responses that are sent from `now` on.
+    /// Fills the budget of new connections with responses that start sending at `now`.
     fn flood(responses: &mut Responses, now: Mono) -> Vec<LeaseId> {
         let send = |_| {
             let (id, is_granted) = responses.reserve(now, Other, READ_BYTES);

@@ -1,9 +1,11 @@
-//! Replication of partitions: leader and follower rules, and all replicas of one broker composed into one machine.
+//! Replication of partitions: leader and follower rules, and all replicas of one broker composed
+//! into one machine.
 //!
-//! Push, AppendEntries-shaped, one path for steady state and catch-up. The commit point is the high watermark: the
-//! minimum over the maximal ISR (committed members and those asked for), only while the committed ISR has `min_isr`.
-//! Sources: KIP-101 and KIP-279 (truncation by leader epoch), KIP-497 and KIP-903 (ISR changes through the controller,
-//! bound to registrations), KIP-966 (strict minimum ISR).
+//! Push, AppendEntries-shaped, one path for steady state and catch-up. The commit point is the high
+//! watermark: the minimum over the maximal ISR (committed members and those asked for), only while
+//! the committed ISR has `min_isr`. Sources: KIP-101 and KIP-279 (truncation by leader epoch),
+//! KIP-497 and KIP-903 (ISR changes through the controller, bound to registrations), KIP-966
+//! (strict minimum ISR).
 
 mod appends;
 mod compare;
@@ -57,66 +59,69 @@ pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 
-/// The feature level from which records are deleted on request, so that a log can start inside a batch.
+/// The feature level from which records are deleted on request, so that a log can start inside a
+/// batch.
 pub const PURGE_LEVEL: u16 = 8;
 
-/// First pause before a broker that did not answer is tried again; doubles up to the maximum.
+/// The initial backoff before a request to an unresponsive broker is retried. It doubles up to the
+/// maximum.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 500;
-/// Pause before an item that a follower could not take is sent again.
+/// The delay before an item that a follower could not accept is sent again.
 const RETRY_MS: u64 = 100;
-/// A wish for other in-sync replicas is repeated after this.
+/// The interval at which a pending ISR change request is resent.
 const ASK_AGAIN_MS: u64 = 500;
-/// A member this long behind is to leave the ISR.
+/// A member that has lagged for this long is removed from the ISR.
 const LAG_MS: u64 = 2_000;
 const LAG_CHECK_MS: u64 = 500;
-/// A step later than this was late by this broker's fault; the rest is not held against followers.
+/// A gap between two steps that exceeds this is a stall of this broker. The excess does not count
+/// as follower lag.
 const STALL_MS: u64 = 1_000;
-/// High watermarks of idle partitions are written this often.
+/// The interval at which the high watermarks of idle partitions are written to disk.
 const PERSIST_MS: u64 = 1_000;
 
-/// The longest time without a tick.
+/// The maximum time between two ticks.
 const IDLE_MS: u64 = 60_000;
 
-/// What makes up the machine; see [`Replicas::new`].
+/// The configuration for [`Replicas::new`].
 #[derive(Clone, Debug)]
 pub struct ReplicasConfig {
     /// This broker.
     pub me: BrokerId,
-    /// This process: an image that holds another run is not about it.
+    /// The id of this process. An image that registers a different run of this broker does not
+    /// apply to it.
     pub run_id: RunId,
-    /// Multiplies every timeout.
+    /// The factor by which every timeout is multiplied.
     pub timeout_scale: u32,
-    /// The rules that hold; all of them in production.
+    /// The enabled rules. In production, all are enabled.
     pub rules: Rules,
 }
 
 /// One replica as read back from disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredReplica {
-    /// Which partition.
     pub partition: TopicPartition,
-    /// Highest leader epoch adopted.
+    /// The highest leader epoch that the replica has adopted.
     pub leader_epoch: LeaderEpoch,
-    /// First offset.
+    /// The first offset of the log.
     pub log_start: Offset,
-    /// Next offset.
+    /// The offset that the next record gets.
     pub log_end: Offset,
-    /// High watermark as last written: at most the true one.
+    /// The last persisted high watermark. It may be lower than the true one.
     pub high_watermark: Offset,
     /// Start offset of each leader epoch in the log, ascending.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// What is remembered of idempotent producers' batches, in the order of the log.
+    /// The tracked batches of idempotent producers, in log order.
     pub producers: Vec<ProducerBatch>,
-    /// What is remembered of transactions' batches, in the order of the log.
+    /// The tracked batches of transactions, in log order.
     pub transactions: Vec<TransactionBatch>,
-    /// What is remembered of publishes with an idempotency key.
+    /// The receipts of publishes with an idempotency key.
     pub receipts: Vec<StoredReceipts>,
-    /// As last written; the default if it never was.
+    /// The last persisted verification state, or the default if none was written.
     pub verified: Verified,
 }
 
-/// When a publisher is answered.
+/// When a publish is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Acks {
@@ -124,57 +129,63 @@ pub enum Acks {
     All,
     /// Once the leader has synced it.
     Leader,
-    /// At once.
+    /// Immediately, without waiting for a sync.
     None,
 }
 
-/// Names one [`Action::Write`] until its [`Input::Written`]. Grows by one a write.
+/// Identifies an [`Action::Write`] until its [`Input::Written`]. It increases by one with each
+/// write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
-/// Names one [`Input::Request`] until its [`Action::Answer`].
+/// Identifies an [`Input::Request`] until its [`Action::Answer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// A change of one replica on disk, done in one transaction in the order of the fields.
+/// A change to one replica on disk. It is applied in one transaction, in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaWrite {
-    /// Which.
     pub partition: TopicPartition,
-    /// Drop everything of it (only after a tombstone).
+    /// Delete all data of the replica. Only set after a tombstone.
     pub delete: bool,
-    /// Drop batches and epoch starts at and above this offset.
+    /// Delete the batches and epoch starts at and above this offset.
     pub truncate_to: Option<Offset>,
-    /// Drop all and start again here (a follower that fell behind the leader's log start).
+    /// Delete the whole log and restart it at this offset, for a follower that fell behind the
+    /// leader's log start.
     pub reset_to: Option<Offset>,
-    /// A leader epoch that starts in the log.
+    /// The leader epochs that start in the appended batches, with their start offsets.
     pub epoch_starts: Vec<(LeaderEpoch, Offset)>,
-    /// To append, contiguous with the log end. Those of idempotent producers are remembered ([`ProducerBatch::of`]) until
-    /// they are truncated or forgotten, also when their records are deleted.
+    /// To append, contiguous with the log end. Those of idempotent producers are remembered
+    /// ([`ProducerBatch::of`]) until they are truncated or forgotten, also when their records are
+    /// deleted.
     pub batches: Vec<Batch>,
-    /// Producers of whom everything below an offset is no longer remembered.
+    /// Producers, each with the offset below which its batches are no longer tracked.
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
-    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated, deleted or named here. The
-    /// high watermark must be stored with that: below an older one, a forgotten marker would pass for the last record.
+    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated,
+    /// deleted or named here. The high watermark must be stored with that: below an older one, a
+    /// forgotten marker would pass for the last record.
     pub resolved: Vec<Offset>,
-    /// Remembered until `removed_receipts` names them, whatever becomes of their batches or of the replica.
+    /// Remembered until `removed_receipts` names them, whatever becomes of their batches or of the
+    /// replica.
     pub receipts: Vec<StoredReceipts>,
     /// The ids of receipts to delete. They may belong to any replica.
     pub removed_receipts: Vec<u64>,
-    /// If set, replaces [`StoredReplica::verified`] in the same commit. That happens about once per leader epoch.
+    /// If set, replaces [`StoredReplica::verified`] in the same commit. That happens about once per
+    /// leader epoch.
     pub verified: Option<Verified>,
-    /// Afterwards.
+    /// The high watermark after the write.
     pub leader_epoch: LeaderEpoch,
-    /// Afterwards; whole batches below it are deleted.
+    /// The log start after the write. Whole batches below it are deleted.
     pub log_start: Offset,
-    /// Afterwards.
+    /// The log end after the write.
     pub log_end: Offset,
-    /// Afterwards.
+    /// The leader epoch after the write.
     pub high_watermark: Offset,
 }
 
 impl ReplicaWrite {
-    /// Changes what is remembered of a partition's producers as the write says: what a store keeps, in the order of the log.
+    /// Changes what is remembered of a partition's producers as the write says: what a store keeps,
+    /// in the order of the log.
     pub fn remember(&self, known: &mut Vec<ProducerBatch>) {
         if self.delete || self.reset_to.is_some() {
             known.clear();
@@ -186,7 +197,7 @@ impl ReplicaWrite {
         }
     }
 
-    /// As [`Self::remember`], for transactions.
+    /// Like [`Self::remember`], but for transactional batches.
     pub fn remember_transactions(&self, known: &mut Vec<TransactionBatch>) {
         if self.delete || self.reset_to.is_some() {
             known.clear();
@@ -199,38 +210,39 @@ impl ReplicaWrite {
     }
 }
 
-/// What a replica is doing.
+/// The current role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Takes writes.
+    /// Accepts writes.
     Leader,
-    /// Copies the leader.
+    /// Replicates the leader's log.
     Follower,
-    /// On disk, but the image places nothing here (or this process is not registered yet).
+    /// The replica exists on disk, but the image does not assign it to this broker, or this process
+    /// is not registered yet.
     Offline,
 }
 
-/// What readers and `/replicas` may see of a replica.
+/// The state of a replica that is visible to readers and to `/replicas`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaView {
-    /// Its role.
     pub role: Role,
-    /// Epoch of the leader that it knows.
+    /// The newest leader epoch that the replica knows.
     pub leader_epoch: LeaderEpoch,
-    /// First offset held.
+    /// The first offset of the log.
     pub log_start: Offset,
-    /// On the leader: records below it are deleted on disk here, on every live follower, and on every replica that could lead next.
+    /// On the leader: records below it are deleted on disk here, on every live follower, and on
+    /// every replica that could lead next.
     #[serde(default)]
     pub low_watermark: Offset,
-    /// Records below it are committed and may be read.
+    /// Records below this offset are committed and may be read.
     pub high_watermark: Offset,
-    /// Records below it may have been acknowledged, as far as is known here: more than is known to be committed where a term
-    /// has just begun.
+    /// Records below it may have been acknowledged, as far as is known here: more than is known to
+    /// be committed where a term has just begun.
     pub acked_end: Offset,
-    /// Next offset to be appended (synced or not).
+    /// The offset that the next record gets. The log before it may not be synced yet.
     pub log_end: Offset,
-    /// On the leader: how far each other replica is proven to match.
+    /// On the leader, the offset up to which each follower's log is known to match.
     pub followers: BTreeMap<BrokerId, Option<Offset>>,
     /// See [`ReplicaView::last_stable`] and [`ReplicaView::visible_end`].
     #[serde(skip)]
@@ -242,10 +254,10 @@ pub struct Replicas {
     config: ReplicasConfig,
     rules: Rules,
     now: Mono,
-    /// Grows with time, but not while this process was stopped.
+    /// A clock that does not advance while this process is paused.
     steady: u64,
     image: Option<Arc<Image>>,
-    /// Set while the image holds this process.
+    /// This process's broker epoch. Set while the image registers this process.
     registered: Option<BrokerEpoch>,
     storage_healthy: bool,
     reserve_available: bool,
@@ -260,25 +272,26 @@ pub struct Replicas {
     published_at: Option<Mono>,
     gathered: BTreeMap<TopicPartition, appends::Gathered>,
     rounds: rounds::Rounds,
-    /// Wall clock when `now` was 0, ms since 1970, as of the last flush.
+    /// The wall-clock time at which `now` was 0, in milliseconds since the Unix epoch, as of the
+    /// last flush.
     wall: i64,
     writes: writes::Writes,
     timers: timers::Timers,
     lag_at: Option<Mono>,
     persist_at: Option<Mono>,
-    /// Members of ISRs whose time of being behind is counted.
+    /// The ISR members whose lag is being timed.
     behind: BTreeSet<(TopicPartition, BrokerId)>,
-    /// Partitions whose high watermark is ahead of the written one.
+    /// Partitions whose high watermark is ahead of the persisted one.
     moved: BTreeSet<TopicPartition>,
-    /// Requests sent so far, to all brokers together: numbers them.
+    /// The number of replication requests sent so far to all brokers, used to number them.
     pushed: u64,
-    /// Bytes of all tails.
+    /// The total size of all in-memory tails, in bytes.
     tail_bytes: usize,
-    /// Led partitions to be settled in this step.
+    /// Led partitions whose high watermark, acknowledgements and ISR must be updated in this step.
     touched: BTreeSet<TopicPartition>,
-    /// Links to be looked at in this step.
+    /// Links that must be checked for data to send in this step.
     busy: BTreeSet<BrokerId>,
-    /// Replicas to be shown in this step.
+    /// Replicas whose view must be published in this step.
     seen: BTreeSet<TopicPartition>,
     out: Out,
 }
@@ -292,7 +305,8 @@ struct Out {
 }
 
 impl Replicas {
-    /// Makes the machine with the replicas found on disk. All are offline until an image registers this run.
+    /// Makes the machine with the replicas found on disk. All are offline until an image registers
+    /// this run.
     pub fn new(now: Mono, config: ReplicasConfig, mut stored: Vec<StoredReplica>) -> Self {
         let mut receipts = receipts::Table::default();
         for replica in &mut stored {
@@ -342,7 +356,7 @@ impl Replicas {
         }
     }
 
-    /// Takes one input and returns what must be done, in order.
+    /// Handles one input and returns the actions to perform, in order.
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         let passed = now.saturating_sub(self.now);
         self.steady += passed.min(self.ms(STALL_MS));
@@ -427,14 +441,14 @@ impl Replicas {
             .unwrap_or(self.now + IDLE_MS)
     }
 
-    /// Returns what there is to see of one replica.
+    /// Returns the visible state of one replica.
     pub fn view(&self, partition: TopicPartition) -> Option<ReplicaView> {
         self.replicas
             .get(&partition)
             .map(|replica| replica.view(self.rules))
     }
 
-    /// Returns the place of the image that it obeys, once that registers this process.
+    /// Returns the version of the applied image, once that image registers this process.
     pub fn image_at(&self) -> Option<At> {
         self.image
             .as_ref()
@@ -442,7 +456,7 @@ impl Replicas {
             .map(|image| image.at)
     }
 
-    /// Returns the last batch of each producer that a replica remembers.
+    /// Returns the last batch of each producer that a replica tracks.
     pub fn producers(&self, partition: TopicPartition) -> Vec<ProducerBatch> {
         self.replicas
             .get(&partition)
@@ -450,7 +464,8 @@ impl Replicas {
             .unwrap_or_default()
     }
 
-    /// Returns whether a partition may grow. Group state may use the reserve, so that consumers can drain a full cluster.
+    /// Returns whether a partition may grow. Group state may use the reserve, so that consumers can
+    /// drain a full cluster.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
         self.storage_healthy
@@ -475,7 +490,8 @@ impl Replicas {
         }
     }
 
-    /// Returns how many publishers were acknowledged that had waited for followers.
+    /// Settles all touched partitions. Returns how many publishes were acknowledged after waiting
+    /// for followers.
     fn settle_touched(&mut self) -> usize {
         let mut acknowledged = 0;
         while let Some(partition) = self.touched.pop_first() {
@@ -484,7 +500,7 @@ impl Replicas {
         acknowledged
     }
 
-    /// Draws the consequences of a step, each partition and link once.
+    /// Completes a step and returns its actions. Work is batched per partition and per link.
     fn finish(&mut self) -> Vec<Action> {
         let acknowledged = self.settle_touched();
         if self.rounds.is_open(self.now, acknowledged) {
@@ -499,7 +515,8 @@ impl Replicas {
         self.arm_persist();
         let mut actions = std::mem::take(&mut self.out.pushes);
         actions.append(&mut self.out.writes);
-        // Before publishers are told: who knows of a record can read it.
+        // Publish the views before the acknowledgements, so that a client that knows of a record
+        // can read it.
         for partition in std::mem::take(&mut self.seen) {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();

@@ -12,7 +12,8 @@ pub const TRACEPARENT: &str = "traceparent";
 /// The W3C Trace Context header that carries vendor-specific data.
 pub const TRACESTATE: &str = "tracestate";
 
-/// A hash of a request's records and destination. Trace headers are left out, because each attempt may have its own span.
+/// A hash of a request's records and destination. Trace headers are left out, because each attempt
+/// may have its own span.
 pub struct Fingerprint(Sha256);
 
 impl Fingerprint {

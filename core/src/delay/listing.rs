@@ -21,7 +21,8 @@ pub enum DelayedQuery {
         /// The maximum number of publishes to list.
         limit: usize,
     },
-    /// Returns a [`Found`] for each of these origins that is still pending, with their batches in that order as the body.
+    /// Returns a [`Found`] for each of these origins that is still pending, with their batches in
+    /// that order as the body.
     Read(Vec<Offset>),
     /// Cancels the records with the given id, or all records if it is `None`. Returns
     /// [`super::Cancelled`].

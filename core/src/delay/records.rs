@@ -123,7 +123,8 @@ impl Wait {
     }
 }
 
-/// Everything besides the records that determines the batches of one delivery, so that any leader can repeat it.
+/// Everything besides the records that determines the batches of one delivery, so that any leader
+/// can repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The idempotent producer that publishes the records.

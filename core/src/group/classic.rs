@@ -36,7 +36,8 @@ pub struct Subscribed {
 /// The optional parts of a join.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether the member's id has just been created. Only then does a static member replace another process.
+    /// Whether the member's id has just been created. Only then does a static member replace
+    /// another process.
     pub is_new: bool,
     /// How long the member may take to rejoin after a rebalance is signalled, in milliseconds.
     pub rebalance_ms: Option<u64>,
@@ -61,7 +62,8 @@ pub enum Request {
         session_ms: u64,
         options: Options,
     },
-    /// Renews the member's sessions, and fails with [`MemberError::Rejoin`] if its partitions are to change.
+    /// Renews the member's sessions, and fails with [`MemberError::Rejoin`] if its partitions are
+    /// to change.
     Heartbeat {
         member: MemberId,
         /// The generation of the member's last join.
@@ -152,7 +154,8 @@ pub enum Input {
     reason = "actions are performed at once, and most are requests"
 )]
 pub enum Action {
-    /// Sends a request to the group's coordinator. An [`Input::Response`] must follow, also after a timeout.
+    /// Sends a request to the group's coordinator. An [`Input::Response`] must follow, also after a
+    /// timeout.
     Ask(Call, GroupRequest),
     /// Responds to a member.
     Reply(Ticket, Result<Reply, MemberError>),

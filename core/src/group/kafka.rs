@@ -22,7 +22,8 @@ pub const KAFKA_GROUPS_LEVEL: u16 = 8;
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
-/// The assignor that gives a member the same partition numbers in all its topics. All others balance across topics.
+/// The assignor that gives a member the same partition numbers in all its topics. All others
+/// balance across topics.
 pub const RANGE: &str = "range";
 
 /// The default assignor of the consumer protocol.
@@ -31,7 +32,8 @@ pub const UNIFORM: &str = "uniform";
 /// A set of partitions, possibly of different topics.
 pub type Partitions = BTreeSet<(TopicId, u32)>;
 
-/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while it joins.
+/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while
+/// it joins.
 pub type Subscriptions = Vec<(String, Vec<u32>)>;
 
 /// Bytes that only clients understand.

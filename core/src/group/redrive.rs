@@ -156,7 +156,8 @@ pub(super) enum Change {
 pub(super) struct TooManyRanges;
 
 impl Ledger {
-    /// Returns the response to an operation, and the change that must be applied and committed first.
+    /// Returns the response to an operation, and the change that must be applied and committed
+    /// first.
     pub(super) fn decide(&self, operation: Operation) -> (Outcome, Option<Change>) {
         match operation {
             Operation::Read(log_starts) => {
@@ -299,7 +300,8 @@ fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
     });
 }
 
-/// Packs dead letters into batches, whose epochs follow `last_epoch`. The dead letters of each target keep their order.
+/// Packs dead letters into batches, whose epochs follow `last_epoch`. The dead letters of each
+/// target keep their order.
 fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
     let mut all: Vec<PlannedBatch> = Vec::new();
     // The last batch of each target: its index, whether it is in Kafka form, and its size.

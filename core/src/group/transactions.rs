@@ -103,8 +103,8 @@ pub enum Operation {
     /// Checks that all these participants were added to the open transaction. Returns
     /// [`Outcome::Member`].
     Verify(ProducerEpoch, Participants),
-    /// Commits or aborts. Returns [`Outcome::Producer`] once the markers are written, or after [`WAIT_MS`] if the
-    /// decision is durable.
+    /// Commits or aborts. Returns [`Outcome::Producer`] once the markers are written, or after
+    /// [`WAIT_MS`] if the decision is durable.
     End {
         /// The requesting producer.
         producer: ProducerEpoch,

@@ -242,9 +242,9 @@ pub struct OpenRecords {
     /// Jobs whose records were deleted from the log before they finished. This count and the next
     /// three start when the coordinator takes over.
     pub expired: u64,
-    /// Redeliveries after a failure.
+    /// Jobs that were redelivered after a failure.
     pub failed: u64,
-    /// Redeliveries after a worker timed out.
+    /// Jobs that were redelivered after a worker timed out.
     pub silent: u64,
     /// Jobs that were dead-lettered.
     pub dead: u64,
@@ -378,7 +378,8 @@ pub enum DeadLetterOutcome {
     Gone,
     /// The write is not possible now, and must be retried.
     Later,
-    /// The record is already a dead letter, so the job is redelivered instead.
+    /// The record is already a dead letter, so the job is redelivered after the maximum backoff
+    /// instead.
     Never,
 }
 

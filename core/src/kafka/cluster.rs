@@ -19,7 +19,8 @@ const CONTROLLERS: i8 = 2;
 /// Success, or an error code with its message.
 pub type Outcome = Result<(), (Code, Arc<str>)>;
 
-/// Reads a list of topics, each with a list of partitions. A repeated partition counts once, with its last value.
+/// Reads a list of topics, each with a list of partitions. A repeated partition counts once, with
+/// its last value.
 pub(super) fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<(i32, T), Malformed>,

@@ -6,7 +6,8 @@ use super::*;
 
 #[test]
 fn a_head_is_read_and_what_is_not_known_is_named() {
-    // Metadata, version 12, correlation 7, client "c", no tags, one topic without id, named "t", no tags.
+    // Metadata, version 12, correlation 7, client "c", no tags, one topic without id, named "t", no
+    // tags.
     let mut frame = b"\0\x03\0\x0c\0\0\0\x07\0\x01c\0\x02".to_vec();
     frame.extend([0; 16]);
     frame.extend(b"\x02t\0\0\0\0");

@@ -1,4 +1,5 @@
-//! Publishers' records: refused, or gathered, placed and written in groups.
+//! The leader's append path: publishes are either rejected, or gathered, assigned offsets and
+//! written in groups.
 
 use super::leader::{Lag, Waiting};
 use super::producers::Verdict;
@@ -13,16 +14,16 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, GATHER_BYTES_MAX, TAILS_
 use crate::record::{Batch, BatchBuilder, HEADER_BYTES};
 use std::collections::BTreeSet;
 
-/// What waits for the next flush in one partition.
+/// The appends of one partition that are waiting for the next flush.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
     pub(super) appends: Vec<Append>,
     bytes: usize,
-    /// Somebody does not wait for the followers.
+    /// Whether any of the publishers does not wait for the followers.
     hasty: bool,
 }
 
-/// Shorter batches gain nothing by compression.
+/// The minimum size of a batch that is compressed. Smaller batches gain nothing.
 const COMPRESSED_FROM_BYTES: usize = 400;
 
 /// One publisher's records.
@@ -31,16 +32,17 @@ pub(super) struct Append {
     pub(super) ticket: Ticket,
     pub(super) batch: Batch,
     pub(super) acks: Acks,
-    /// Refuse unless the log ends here.
+    /// If set, the append is rejected unless the log ends at this offset.
     pub(super) expected_offset: Option<Offset>,
-    /// It comes from a backup, and keeps its timestamps.
+    /// Whether the batch comes from a backup, and so keeps its timestamps.
     pub(super) restored: bool,
 }
 
-/// What to do with one publisher's records when their turn has come.
+/// What to do with one publisher's records.
 enum Decision {
     Place,
-    /// They were sent before: nothing is appended, the answer is where they are.
+    /// The records are a duplicate. Nothing is appended, and the response has their original
+    /// offset.
     Held {
         base_offset: Offset,
         timestamp_ms: i64,
@@ -48,15 +50,16 @@ enum Decision {
     Refuse(AppendError),
 }
 
-/// Publishers' records that become one batch. An idempotent producer's stay alone: its sequence belongs to exactly these. So do
-/// compressed ones, which are kept as they are.
+/// Publishers' records that become one batch. An idempotent producer's stay alone: its sequence
+/// belongs to exactly these. So do compressed ones, which are kept as they are.
 #[derive(Default)]
 struct Group {
     appends: Vec<Append>,
     records: usize,
     bytes: usize,
     closed: bool,
-    /// A repeat is judged only once the first is in the log.
+    /// The idempotency keys in the group. A repeated key starts a new group, because a duplicate
+    /// can be detected only once the original is in the log.
     keys: BTreeSet<KeyHash>,
 }
 
@@ -110,7 +113,8 @@ impl Replicas {
         gathered.appends.push(append);
     }
 
-    /// Refuses what can't be appended here and now, whatever the log holds: all definite.
+    /// Rejects an append for reasons that do not depend on the log's contents. All these errors are
+    /// definite.
     fn admit(&self, partition: TopicPartition, acks: Acks) -> Result<(), AppendError> {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
             return Err(AppendError::NotLeader {
@@ -127,14 +131,14 @@ impl Replicas {
         Ok(())
     }
 
-    /// Takes note that the inbox is drained: what was gathered may be placed.
+    /// Records that the inbox is drained, so that the gathered records may be appended.
     pub(super) fn flush(&mut self, now_ms: i64) {
         self.wall = now_ms.checked_sub_unsigned(self.now).unwrap_or(now_ms);
         self.rounds.flushed();
     }
 
-    /// Places what was gathered in partitions that are not busy, stages one write of it and wakes the links to the
-    /// followers. To be called after whatever may end that a partition is busy.
+    /// Places what was gathered in partitions that are not busy, stages one write of it and wakes
+    /// the links to the followers. To be called after whatever may end that a partition is busy.
     pub(super) fn place_gathered(&mut self) {
         let idle: Vec<_> = self
             .gathered
@@ -165,7 +169,8 @@ impl Replicas {
         }
     }
 
-    /// Decides on each publisher's records in their turn, since what the log holds depends on those before.
+    /// Decides on each publisher's records in their turn, since what the log holds depends on those
+    /// before.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
         let mut group = Group::default();
         for append in appends {
@@ -186,7 +191,8 @@ impl Replicas {
         self.place(partition, group.appends, now_ms);
     }
 
-    /// Decides on records that `grouped` others go before, which are not in the log yet.
+    /// Decides on one append. `grouped` is the number of records that precede it but are not in the
+    /// log yet.
     fn decide(&self, partition: TopicPartition, grouped: usize, append: &Append) -> Decision {
         let Some(log) = self.replicas.get(&partition).map(|replica| &replica.log) else {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
@@ -219,7 +225,8 @@ impl Replicas {
             Some(expected) if expected != log_end => {
                 Decision::Refuse(AppendError::UnexpectedEnd { log_end })
             }
-            // Gaps reach this with few bytes, and a write that the store cannot number would stop the broker.
+            // Gaps reach this with few bytes, and a write that the store cannot number would stop
+            // the broker.
             _ if log_end + u64::from(append.batch.count()) > OFFSET_END => {
                 Decision::Refuse(AppendError::StorageFull)
             }
@@ -227,7 +234,8 @@ impl Replicas {
         }
     }
 
-    /// Answers for records that the log holds already, once they are as safe as their publisher wants them.
+    /// Answers for records that the log holds already, once they are as safe as their publisher
+    /// wants them.
     fn repeat(
         &mut self,
         partition: TopicPartition,
@@ -274,9 +282,9 @@ impl Replicas {
         }
     }
 
-    /// Returns whether what was gathered should wait for more: an in-sync follower has not answered for the last batch
-    /// yet, so that the next one could not be sent to it in any case. Waiting makes one larger batch, and one commit on
-    /// every replica, of what would be several.
+    /// Returns whether what was gathered should wait for more: an in-sync follower has not answered
+    /// for the last batch yet, so that the next one could not be sent to it in any case. Waiting
+    /// makes one larger batch, and one commit on every replica, of what would be several.
     fn is_busy(&self, partition: TopicPartition) -> bool {
         let led = self
             .replicas
@@ -362,7 +370,8 @@ impl Replicas {
         self.answer_now(partition, done);
     }
 
-    /// Members of the ISR are behind from now on, until they prove otherwise.
+    /// Starts the lag timers of the ISR members after an append, and wakes their links. The timers
+    /// run until the members catch up.
     fn note_appended(&mut self, partition: TopicPartition) {
         let steady = self.steady;
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {

@@ -1,7 +1,8 @@
 //! A restarted replica compares its log with the other in-sync replicas' before it leads (R7).
 //!
-//! SQLite silently drops the end of a corrupt write-ahead log, so a start proves nothing about what a log once held. Any
-//! `min_isr` members of the ISR include an intact one. Source: Alagappan et al., Protocol-Aware Recovery (2018).
+//! SQLite silently drops the end of a corrupt write-ahead log, so a start proves nothing about what
+//! a log once held. Any `min_isr` members of the ISR include an intact one. Source: Alagappan et
+//! al., Protocol-Aware Recovery (2018).
 
 use super::replica::{Completeness, Duty};
 use super::summary::LogSummary;
@@ -14,15 +15,18 @@ use crate::peer::notice::{Compare, Decline, Notice, predates_notices};
 use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
-/// How long members beyond the required ones are waited for. With `min_isr` 1, only they can reveal a loss.
+/// How long members beyond the required ones are waited for. With `min_isr` 1, only they can reveal
+/// a loss.
 const ALL_MEMBERS_MS: u64 = 2_000;
-/// Requests and refusals are repeated after this time, plus a millisecond for every [`PARTITIONS_PER_MS`].
+/// Requests and refusals are repeated after this time, plus a millisecond for every
+/// [`PARTITIONS_PER_MS`].
 const REPEAT_MS: u64 = 100;
 const PARTITIONS_PER_MS: usize = 10;
-/// Bounds the size of a notice, and how long the receiver's step takes.
+/// The maximum number of partitions in a notice. It bounds the notice's size and the duration of
+/// the receiver's step.
 const NOTICE_PARTITIONS_MAX: usize = 2_000;
 
-/// The partitions that this broker was elected for, and does not lead yet.
+/// The partitions for which this broker was elected leader, but must compare logs before it leads.
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
     open: BTreeMap<TopicPartition, Comparison>,
@@ -33,7 +37,8 @@ pub(super) struct Comparisons {
 struct Comparison {
     leader_epoch: LeaderEpoch,
     since: Mono,
-    /// The other members' logs, each with the registration that it was reported under.
+    /// Summaries of the other members' logs, each with the broker epoch under which it was
+    /// reported.
     logs: BTreeMap<BrokerId, (BrokerEpoch, LogSummary)>,
 }
 
@@ -67,7 +72,8 @@ impl Comparison {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
-            // In the order of the ids, so that the winner finds itself when it repeats the comparison.
+            // In the order of the ids, so that the winner finds itself when it repeats the
+            // comparison.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -92,7 +98,8 @@ fn lead_or_decline(own: &LogSummary, id: BrokerId, best: &LogSummary) -> Verdict
 }
 
 impl Replicas {
-    /// Returns whether this replica must compare logs before it leads. That needs its peers and any controller to take part.
+    /// Returns whether this replica must compare logs before it leads. That needs its peers and any
+    /// controller to take part.
     pub(super) fn must_compare(
         &self,
         partition: TopicPartition,
@@ -134,7 +141,8 @@ impl Replicas {
         self.review_comparisons();
     }
 
-    /// Ends the comparisons that can be decided, and asks for the logs that the others lack.
+    /// Ends the comparisons that can be decided, and requests the log summaries that the remaining
+    /// ones lack.
     pub(super) fn review_comparisons(&mut self) {
         let requests = self.decide_all(self.comparisons.open.keys().copied().collect());
         for (to, terms) in requests {
@@ -179,7 +187,8 @@ impl Replicas {
                         updated.push(partition);
                     }
                 }
-                // The other members have been asked already.
+                // Ignore the returned requests, because they were already sent to the other
+                // members.
                 self.decide_all(updated);
             }
         }
@@ -195,7 +204,8 @@ impl Replicas {
             .replicas
             .get(&partition)
             .filter(|replica| !matches!(replica.part, Duty::Offline))?;
-        // The previous leader could otherwise still commit a record that the asking replica has acknowledged and lost.
+        // The previous leader could otherwise still commit a record that the asking replica has
+        // acknowledged and lost.
         if epoch > replica.log.leader_epoch {
             self.set_part(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
@@ -204,7 +214,8 @@ impl Replicas {
         (replica.log.leader_epoch == epoch).then(|| replica.summary())
     }
 
-    /// Acts on the verdicts for these partitions. Returns what each broker has yet to report.
+    /// Acts on the verdicts for these partitions. Returns the log summaries that each broker has
+    /// yet to report.
     fn decide_all(
         &mut self,
         partitions: Vec<TopicPartition>,
@@ -251,7 +262,7 @@ impl Replicas {
         requests
     }
 
-    /// Returns `None` if the epoch is over.
+    /// Returns the verdict of a comparison, or `None` if its leader epoch has ended.
     fn judge_comparison(
         &self,
         partition: TopicPartition,
@@ -291,7 +302,8 @@ impl Replicas {
         ))
     }
 
-    /// Takes over what the others know to be committed and deleted: a lost write may have been a deletion.
+    /// Takes over what the others know to be committed and deleted: a lost write may have been a
+    /// deletion.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

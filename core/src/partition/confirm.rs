@@ -1,8 +1,9 @@
 //! Proof of leadership: what a leader says from memory is true only while nobody has succeeded it.
 //!
-//! The next leader is a member of the ISR (of the maximal one, since a wish may have been granted), and refuses its
-//! predecessor from the moment it leads. So if every member takes a request that was sent after the question came, nobody
-//! had succeeded this leader when the question came. No clock is read. (ReadIndex of Raft, for an ISR.)
+//! The next leader is a member of the ISR (of the maximal one, since a wish may have been granted),
+//! and refuses its predecessor from the moment it leads. So if every member takes a request that
+//! was sent after the question came, nobody had succeeded this leader when the question came. No
+//! clock is read. (ReadIndex of Raft, for an ISR.)
 
 use super::leader::{Confirming, Leading};
 use super::replica::Replica;
@@ -12,7 +13,8 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::rules::Weakening;
 
 impl Leading {
-    /// Returns whether somebody waits for a member to take a request newer than those that it took.
+    /// Returns whether a pending confirmation needs this member to accept a newer request than it
+    /// has so far.
     pub(super) fn needs_proof(&self, id: BrokerId) -> bool {
         let proved = self
             .followers
@@ -32,7 +34,7 @@ impl Leading {
         adding || self.isr.contains(&id)
     }
 
-    /// Takes those to whom leadership is proven.
+    /// Removes and returns the waiting queries for which leadership is confirmed.
     pub(super) fn confirmed(&mut self, me: BrokerId) -> Vec<Confirming> {
         let adding = self.asked.iter().flat_map(|asked| asked.adding.keys());
         let members = self
@@ -58,7 +60,8 @@ impl Leading {
 }
 
 impl Replicas {
-    /// Takes a question; answers at once if this broker does not lead in that term.
+    /// Starts a leadership confirmation. Responds immediately if this broker does not lead in that
+    /// epoch.
     pub(super) fn confirm(
         &mut self,
         ticket: Ticket,
@@ -80,8 +83,9 @@ impl Replicas {
         }
     }
 
-    /// Refuses records for what this leader's log holds or lacks. A successor's may hold what is missed here, the very
-    /// records among it, and a producer that was told "not stored" would give their sequence to others.
+    /// Refuses records for what this leader's log holds or lacks. A successor's may hold what is
+    /// missed here, the very records among it, and a producer that was told "not stored" would give
+    /// their sequence to others.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
             self.out.rest.push(Action::Acked {
@@ -113,7 +117,7 @@ impl Replicas {
         self.touched.insert(partition);
     }
 
-    /// Tells those to whom leadership is proven.
+    /// Responds to the waiting queries for which leadership is confirmed.
     pub(super) fn tell_confirmed(&mut self, partition: TopicPartition) {
         let me = self.config.me;
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {

@@ -1,8 +1,9 @@
 //! Discarding the records of a replica that has moved to another broker (T1).
 //!
-//! A leader may add a follower to the ISR on the strength of an earlier proof of what it holds, for example if the replica moves
-//! away and back before that leader notices. Proofs end with their leader epoch. So the records are kept until an image without
-//! this replica has a later leader epoch than any in which it has followed.
+//! A leader may add a follower to the ISR on the strength of an earlier proof of what it holds, for
+//! example if the replica moves away and back before that leader notices. Proofs end with their
+//! leader epoch. So the records are kept until an image without this replica has a later leader
+//! epoch than any in which it has followed.
 
 use super::Replicas;
 use super::log::Log;
@@ -11,7 +12,8 @@ use crate::ids::TopicPartition;
 use crate::rules::Weakening;
 
 impl Replicas {
-    /// Empties an offline replica that `entry` does not place here, if no leader can count on its records.
+    /// Empties an offline replica that `entry` does not place here, if no leader can count on its
+    /// records.
     pub(super) fn discard(&mut self, partition: TopicPartition, entry: &PartitionEntry) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
@@ -19,7 +21,7 @@ impl Replicas {
         let leader_epoch = replica.log.leader_epoch;
         let is_counted_on = entry.leader_epoch <= leader_epoch
             && !self.rules.without(Weakening::DiscardInSameEpoch);
-        // A partition that has lost its leader may need every copy there is.
+        // A partition that has lost its leader may need every remaining replica.
         if is_counted_on || entry.leader.is_none() || replica.log.end == 0 {
             return;
         }

@@ -1,22 +1,24 @@
-//! Where each leader epoch starts in a log: what KIP-101 and KIP-279 compare logs by.
+//! The start offset of each leader epoch in a log. KIP-101 and KIP-279 use these offsets to compare
+//! logs.
 
 use crate::ids::{LeaderEpoch, Offset};
 
 /// Start offset of every epoch that has records in the log, in the order of the log.
 ///
-/// An epoch is entered with its first batch, so the table is a function of the log's contents: equal logs have equal tables.
+/// An epoch is entered with its first batch, so the table is a function of the log's contents:
+/// equal logs have equal tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     starts: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Epochs {
-    /// Takes them as they are stored, in the order of the log.
+    /// Creates the table from stored epoch starts, which must be in log order.
     pub fn new(starts: Vec<(LeaderEpoch, Offset)>) -> Self {
         Self { starts }
     }
 
-    /// Enters a batch that is appended; returns whether it starts an epoch.
+    /// Records an appended batch, and returns whether it starts an epoch.
     pub(super) fn enter(&mut self, epoch: LeaderEpoch, base_offset: Offset) -> bool {
         let starts = self.starts.last().is_none_or(|last| last.0 != epoch);
         if starts {
@@ -25,14 +27,14 @@ impl Epochs {
         starts
     }
 
-    /// Drops what starts at or above `to`.
+    /// Drops the epochs that start at or above `to`.
     pub(super) fn truncate(&mut self, to: Offset) {
         let kept = self.starts.partition_point(|start| start.1 < to);
         self.starts.truncate(kept);
     }
 
-    /// Drops epochs that end below `log_start`. That of the record before it is kept: whoever has that record can be
-    /// compared with.
+    /// Drops epochs that end below `log_start`. That of the record before it is kept: whoever has
+    /// that record can be compared with.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
         self.starts
             .drain(..self.starts.len() - self.since(log_start).len());
@@ -50,7 +52,8 @@ impl Epochs {
         above.checked_sub(1).map(|index| self.starts[index].0)
     }
 
-    /// Returns the newest epoch not above `epoch`, and where it ends in a log that ends at `log_end`.
+    /// Returns the newest epoch not above `epoch`, and where it ends in a log that ends at
+    /// `log_end`.
     pub fn newest_up_to(
         &self,
         epoch: LeaderEpoch,

@@ -1,7 +1,9 @@
-//! The bound on idempotent producers over all replicas of a broker: those that have been idle longest are forgotten first.
+//! The bound on idempotent producers over all replicas of a broker: those that have been idle
+//! longest are forgotten first.
 //!
-//! Idleness is measured in this broker's writes, so no clock decides. Replicas of a partition may therefore forget a producer at
-//! different times, which matters only to a retry that is older than all that a broker remembers.
+//! Idleness is measured in this broker's writes, so no clock decides. Replicas of a partition may
+//! therefore forget a producer at different times, which matters only to a retry that is older than
+//! all that a broker remembers.
 
 use super::Replicas;
 use super::producers::{LastUse, Producers};
@@ -10,17 +12,19 @@ use crate::ids::TopicPartition;
 use crate::limits::BROKER_PRODUCERS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Producers that are forgotten in one write at most, so that a broker that starts far above the bound does not stall.
+/// Producers that are forgotten in one write at most, so that a broker that starts far above the
+/// bound does not stall.
 const EXPIRED_PER_WRITE_MAX: usize = 1_000;
 
-/// An index of the producers of all replicas. It is updated with every write, because each change of a log is written.
+/// An index of the producers of all replicas. It is updated with every write, because each change
+/// of a log is written.
 #[derive(Debug)]
 pub(super) struct Expiry {
     pub(super) bound: usize,
     pub(super) total: usize,
-    /// Replicas that have producers: how many, and their entry in `idlest`.
+    /// For each replica that has producers, their number and the replica's entry in `idlest`.
     counted: BTreeMap<TopicPartition, (usize, Option<LastUse>)>,
-    /// The next producer that each replica can forget.
+    /// The next producer that each replica can evict.
     idlest: BTreeSet<(LastUse, TopicPartition)>,
 }
 
@@ -41,7 +45,8 @@ impl Expiry {
         replicas
             .iter()
             .for_each(|(partition, replica)| self.update(*partition, Some(replica)));
-        // The disk does not record which replicas have forgotten a producer. Near the bound, any with records may have.
+        // The disk does not record which replicas have forgotten a producer. Near the bound, any
+        // with records may have.
         if self.total >= self.bound - self.bound / 10 {
             let used = replicas.values_mut().filter(|replica| replica.log.end > 0);
             used.map(|replica| &mut replica.log.producers)
@@ -74,7 +79,8 @@ impl Expiry {
 }
 
 impl Replicas {
-    /// Counts the producers of the staged write, and adds the removal of those over the bound to it.
+    /// Counts the producers of the staged write, and adds the removal of those over the bound to
+    /// it.
     pub(super) fn expire_producers(&mut self) {
         for partition in self.writes.staged_partitions() {
             self.expiry.update(partition, self.replicas.get(&partition));

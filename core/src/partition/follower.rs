@@ -1,4 +1,5 @@
-//! The follower's rules: whom to obey, what to append, what to truncate, what to vouch for.
+//! The follower's rules: which leader to accept, what to append, what to truncate, and what to
+//! acknowledge.
 
 use super::log::Log;
 use super::replica::{Completeness, Duty};
@@ -19,7 +20,8 @@ enum Cut {
 }
 
 impl Replicas {
-    /// Answers a leader's request, once everything that the answer vouches for is synced.
+    /// Handles a leader's request. The response is sent once everything that it acknowledges is
+    /// synced.
     pub(super) fn receive(&mut self, id: RequestId, from: BrokerId, request: &ReplicateRequest) {
         let current = self.is_current(from, request);
         let mut waits = None;
@@ -49,8 +51,8 @@ impl Replicas {
         }
     }
 
-    /// Both processes must be the registered ones: an older process of the sender may lead nothing any more, and what was
-    /// meant for an older process of this broker was meant for another log.
+    /// Both processes must be the registered ones: an older process of the sender may lead nothing
+    /// any more, and what was meant for an older process of this broker was meant for another log.
     fn is_current(&self, from: BrokerId, request: &ReplicateRequest) -> bool {
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
             return false;
@@ -101,13 +103,14 @@ impl Replicas {
         self.follow(item, in_isr)
     }
 
-    /// Appends what is new in an item of the present leader.
+    /// Appends the new batches of an item from the current leader.
     fn follow(&mut self, item: &ReplicateItem, in_isr: bool) -> ReplicateOutcome {
         let rules = self.rules;
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // Until a process has responded, its items start where the leader's log ended when it learned of that process.
+            // Until a process has responded, its items start where the leader's log ended when it
+            // learned of that process.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
         let Some(replica) = self.replicas.get(&item.partition) else {
@@ -117,7 +120,8 @@ impl Replicas {
         if let Some(offset) = replaced(log, item) {
             return self.refuse_other_records(item, offset);
         }
-        // The leader has nothing older to compare: the log ends before its start, or holds other records there.
+        // The leader has nothing older to compare: the log ends before its start, or holds other
+        // records there.
         let agreed = agrees(log, item, rules);
         let starts_over = !agreed && item.from <= item.log_start;
         if !agreed && !starts_over {
@@ -125,8 +129,9 @@ impl Replicas {
         }
         let has_lost_records = !replica.is_complete() && log.high_watermark < item.from;
         if starts_over && in_isr && !has_lost_records {
-            // An in-sync replica holds everything committed, so its log can't end below the leader's start. By this
-            // image it is in sync, hence the image is old, or something is very wrong: in both cases nothing is dropped.
+            // An in-sync replica holds everything committed, so its log can't end below the
+            // leader's start. By this image it is in sync, hence the image is old, or something is
+            // very wrong: in both cases nothing is dropped.
             return ReplicateOutcome::Unknown;
         }
         let held = |batch: &&Batch| !starts_over && holds(log, batch, rules);
@@ -157,7 +162,8 @@ impl Replicas {
         self.vouch(item)
     }
 
-    /// Stops at committed records that are not the leader's.
+    /// Raises an alarm and rejects the item, because this log has committed records that differ
+    /// from the leader's.
     fn refuse_other_records(&mut self, item: &ReplicateItem, offset: Offset) -> ReplicateOutcome {
         let high_watermark = self
             .replicas
@@ -172,7 +178,8 @@ impl Replicas {
         ReplicateOutcome::Unknown
     }
 
-    /// Deletes what the leader has deleted, on a full volume, without taking any records: that is what makes room.
+    /// Deletes what the leader has deleted, on a full volume, without taking any records: that is
+    /// what makes room.
     fn make_room(
         &mut self,
         item: &ReplicateItem,
@@ -217,7 +224,8 @@ impl Replicas {
             }
         }
         for batch in new {
-            // A gap that was shortened still has the receipts of the part that this log holds.
+            // A shortened gap still carries the receipts of the part that this log already holds,
+            // so skip those.
             for receipts in batch
                 .receipts()
                 .iter()
@@ -231,14 +239,16 @@ impl Replicas {
         }
     }
 
-    /// Vouches for what the item proved, and learns what is committed and what may be deleted.
+    /// Acknowledges the range that the item showed to match, and adopts the leader's high watermark
+    /// and log start.
     fn vouch(&mut self, item: &ReplicateItem) -> ReplicateOutcome {
         let Some(replica) = self.replicas.get_mut(&item.partition) else {
             return ReplicateOutcome::Unknown;
         };
         let log = &mut replica.log;
         let proven = item.batches.last().map_or(item.from, Batch::end_offset);
-        // Not the own log end: behind what was proven there may be records of an older leader, never committed.
+        // Not the own log end: behind what was proven there may be records of an older leader,
+        // never committed.
         let match_end = if self.rules.without(Weakening::AckOwnLogEnd) {
             log.end
         } else {
@@ -282,8 +292,9 @@ fn is_contiguous(item: &ReplicateItem) -> bool {
         .all(|batch| std::mem::replace(&mut end, batch.end_offset()) == batch.base_offset())
 }
 
-/// Returns where the leader has newer records than those that were there before this log's start moved on. All of them were
-/// committed, so only an unclean election can have put others in their place.
+/// Returns where the leader has newer records than those that were there before this log's start
+/// moved on. All of them were committed, so only an unclean election can have put others in their
+/// place.
 fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
@@ -299,9 +310,10 @@ fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     item.batches.iter().find(newer).map(Batch::base_offset)
 }
 
-/// Returns whether the log equals the leader's below the item's batches: equal epochs at one offset mean the same record,
-/// and the same records before it. Below the own start, and the own high watermark, everything is committed, hence equal.
-/// That the leader has deleted what lies below says nothing of what this log holds there.
+/// Returns whether the log equals the leader's below the item's batches: equal epochs at one offset
+/// mean the same record, and the same records before it. Below the own start, and the own high
+/// watermark, everything is committed, hence equal. That the leader has deleted what lies below
+/// says nothing of what this log holds there.
 fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
     if item.from > log.end {
         return false;
@@ -329,8 +341,8 @@ fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     ReplicateOutcome::Diverged { epoch, end_offset }
 }
 
-/// Returns whether the log holds the batch already. The first and the last record decide: an epoch has one writer, so
-/// equal epochs at one offset mean the same record of the same, whole batch.
+/// Returns whether the log holds the batch already. The first and the last record decide: an epoch
+/// has one writer, so equal epochs at one offset mean the same record of the same, whole batch.
 fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
     if batch.end_offset() > log.end {
         return false;
@@ -341,7 +353,8 @@ fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
         || (same(batch.base_offset().max(log.start)) && same(batch.end_offset() - 1))
 }
 
-/// Returns the part of a gap that the log lacks, if it holds another part: that may still have its records, in their batches.
+/// Returns the part of a gap that the log lacks, if it holds another part: that may still have its
+/// records, in their batches.
 fn lacking(log: &Log, gap: &Batch) -> Option<Batch> {
     let (epoch, end) = log.epochs.newest_up_to(gap.leader_epoch(), log.end)?;
     let within = gap.base_offset() < end && end < gap.end_offset();
@@ -349,14 +362,16 @@ fn lacking(log: &Log, gap: &Batch) -> Option<Batch> {
         .then(|| gap.clone().keeping_receipts(|gap| gap.gap_from(end)))
 }
 
-/// Returns what must go before the first new batch can be appended, or where that would break R5.
+/// Returns what must be removed before the first new batch can be appended. Fails with the
+/// conflicting offset if the removal would violate R5.
 fn cut_for(log: &Log, first: &Batch) -> Result<Cut, Offset> {
     let base_offset = first.base_offset();
     if base_offset == log.end {
         return Ok(Cut::Nothing);
     }
     if log.is_empty() {
-        // Nothing is held, so nothing is lost: the log starts at one of the leader's batches.
+        // The log is empty, so a reset loses nothing. The log then starts at one of the leader's
+        // batches.
         return Ok(Cut::Reset(base_offset));
     }
     if base_offset < log.high_watermark {

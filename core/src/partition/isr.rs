@@ -1,4 +1,5 @@
-//! Settling what a step moved: high watermarks, publishers' answers, and wishes for other in-sync replicas.
+//! Settling what a step moved: high watermarks, publishers' answers, and wishes for other in-sync
+//! replicas.
 
 use super::leader::{Asked, Criteria, Lag, Leading};
 use super::replica::Replica;
@@ -12,7 +13,8 @@ use crate::wire::internal::AlterIsr;
 use std::collections::BTreeSet;
 
 impl Replicas {
-    /// Settles a led partition in which something moved. Returns how many publishers it acknowledged that had waited for followers.
+    /// Settles a led partition in which something moved. Returns how many publishers it
+    /// acknowledged that had waited for followers.
     pub(super) fn settle(&mut self, partition: TopicPartition) -> usize {
         let me = self.config.me;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
@@ -52,13 +54,15 @@ impl Replicas {
             self.wake_followers(partition);
         }
         self.tell_confirmed(partition);
-        // After the high watermark: a follower that is behind what can be committed without it would hold it back.
+        // After the high watermark: a follower that is behind what can be committed without it
+        // would hold it back.
         self.ask(partition, false);
         self.wake_awaited(partition);
         acknowledged
     }
 
-    /// Wakes the followers whose response is needed. After `ask`, because a member that is being added must confirm leadership too.
+    /// Wakes the followers whose response is needed. After `ask`, because a member that is being
+    /// added must confirm leadership too.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
@@ -74,12 +78,13 @@ impl Replicas {
         }
     }
 
-    /// Returns since when a follower must have responded in order to join the ISR.
+    /// Returns the time since which a follower must have responded in order to join the ISR.
     pub(super) fn heard_since(&self) -> Mono {
         self.now.saturating_sub(self.lag_ms_max())
     }
 
-    /// Returns how long a member may be behind. A large commit takes six syncs.
+    /// Returns how long an ISR member may lag. It includes six sync allowances, because a large
+    /// commit takes six syncs.
     pub(super) fn lag_ms_max(&self) -> u64 {
         self.ms(super::LAG_MS) + 6 * self.health.allowance_ms
     }
@@ -95,8 +100,8 @@ impl Replicas {
         self.health = health;
     }
 
-    /// Asks the controller for the ISR that the rules want, if they want another. An open wish is replaced only when it
-    /// is due `again`, or would be refused.
+    /// Asks the controller for the ISR that the rules want, if they want another. An open wish is
+    /// replaced only when it is due `again`, or would be refused.
     fn ask(&mut self, partition: TopicPartition, again: bool) {
         let (me, steady, lag_ms_max) = (self.config.me, self.steady, self.lag_ms_max());
         let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
@@ -132,8 +137,8 @@ impl Replicas {
             open,
         ) {
             (Some(isr), _) => isr,
-            // Nothing is wanted any more, but the wish may be granted yet: withdraw it if it would be refused now, and press
-            // for an outcome in any case.
+            // Nothing is wanted any more, but the wish may be granted yet: withdraw it if it would
+            // be refused now, and press for an outcome in any case.
             (None, Some(asked)) if early || !adding.is_empty() => {
                 let present = registered_isr(leading, (me, own_epoch), &leading.isr);
                 present.filter(|_| asked.is_unusable).unwrap_or(asked.isr)
@@ -178,7 +183,7 @@ impl Replicas {
         }));
     }
 
-    /// Repeats a wish that is still open: it may have been lost on the way.
+    /// Resends a pending ISR change request, which may have been lost.
     pub(super) fn ask_due(&mut self, at: Mono, partition: TopicPartition) {
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
         let asked = leading.and_then(|leading| leading.asked.as_ref());
@@ -188,7 +193,8 @@ impl Replicas {
         }
     }
 
-    /// Starts the clock of members that have proven nothing yet, and stops it for those that are none any more.
+    /// Starts the clock of members that have proven nothing yet, and stops it for those that are
+    /// none any more.
     pub(super) fn watch_members(&mut self, partition: TopicPartition) {
         let steady = self.steady;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
@@ -220,7 +226,7 @@ impl Replicas {
         }
     }
 
-    /// Judges members that are behind.
+    /// Checks whether lagging members must be removed from the ISR.
     pub(super) fn lag_due(&mut self, at: Mono) {
         if self.lag_at != Some(at) {
             return;
@@ -238,7 +244,8 @@ impl Replicas {
         self.arm_lag();
     }
 
-    /// Writes high watermarks that moved, so that little is hidden after a restart.
+    /// Persists the high watermarks that have moved, so that few committed records are invisible
+    /// after a restart.
     pub(super) fn persist_due(&mut self, at: Mono) {
         if self.persist_at != Some(at) {
             return;
@@ -263,7 +270,7 @@ impl Replicas {
         }
     }
 
-    /// Returns who leads a partition by the image.
+    /// Returns the partition's leader according to the image, unless that is this broker.
     pub(super) fn leader_by_image(&self, partition: TopicPartition) -> Option<BrokerId> {
         let leader = self.entry(partition)?.leader;
         leader.filter(|leader| *leader != self.config.me)
@@ -281,7 +288,8 @@ impl Replicas {
     }
 }
 
-/// Returns the wanted members as they are registered; `None` if one is not.
+/// Returns the desired ISR members with their broker epochs, or `None` if any of them is not
+/// registered.
 fn registered_isr(
     leading: &Leading,
     own: (BrokerId, BrokerEpoch),

@@ -1,24 +1,27 @@
 //! Keep-alives: one for each link, however many partitions share it.
 //!
-//! Nothing that a follower must learn waits for a keep-alive: new records, a new high watermark or log start, a new registration
-//! and a needed proof each wake their partition. The keep-alive detects a broken connection, and a leader that was replaced
-//! while it is cut off from the controller. It is an ordinary item without batches, for another partition each time.
+//! Nothing that a follower must learn waits for a keep-alive: new records, a new high watermark or
+//! log start, a new registration and a needed proof each wake their partition. The keep-alive
+//! detects a broken connection, and a leader that was replaced while it is cut off from the
+//! controller. It is an ordinary item without batches, for another partition each time.
 
 use super::Replicas;
 use super::replica::Replica;
 use super::timers::Timer;
 use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 
-/// An idle link carries a request this often.
+/// The interval between requests on an idle link.
 const KEEP_ALIVE_MS: u64 = 500;
-/// How long the image may lag behind a follower's before all partitions are checked: one heartbeat.
+/// How long this broker's image may lag behind a follower's before all partitions are checked. It
+/// equals one heartbeat interval.
 const IMAGE_GRACE_MS: u64 = 250;
 
-/// Each of the two timers is set at most once at a time.
+/// The state of the `KeepAlive` and `Replaced` timers. At most one of each is pending at a time.
 #[derive(Debug, Default)]
 pub(super) struct KeepAlive {
     pub(super) armed: bool,
-    /// A leader epoch that a follower reported, and that the image is given time to show.
+    /// A newer leader epoch that a follower reported, and that should appear in the image within
+    /// the grace period.
     newer_epoch: Option<(TopicPartition, LeaderEpoch)>,
 }
 
@@ -44,7 +47,7 @@ impl Replicas {
         self.arm_keep_alive();
     }
 
-    /// Notes that a follower knows a newer leader of a partition.
+    /// Records that a follower knows a newer leader epoch of a partition.
     pub(super) fn note_replaced(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
         if self.keep_alive.newer_epoch.is_none() {
             self.keep_alive.newer_epoch = Some((partition, epoch));
@@ -53,8 +56,8 @@ impl Replicas {
         }
     }
 
-    /// Asks the followers about every led partition if the image still lacks the newer epoch. A broker that receives no images
-    /// is fenced, and loses all its partitions at once.
+    /// Asks the followers about every led partition if the image still lacks the newer epoch. A
+    /// broker that receives no images is fenced, and loses all its partitions at once.
     pub(super) fn replaced_due(&mut self) {
         let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {
             return;

@@ -1,4 +1,5 @@
-//! The leader's rules: what is committed, who is in sync, where a follower's log agrees.
+//! The leader's rules: which records are committed, which replicas are in sync, and where a
+//! follower's log matches.
 
 use super::log::Log;
 use super::tail::Tail;
@@ -11,32 +12,32 @@ use crate::record::{Batch, Compression};
 use crate::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The state of one term of leading a partition.
+/// The leader's state for one partition in one leader epoch.
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// Log end when the term began.
+    /// The log end when this leader epoch began.
     pub(super) epoch_start: Offset,
-    /// Committed in-sync replicas.
+    /// The ISR that the controller has committed.
     pub(super) isr: Vec<BrokerId>,
     pub(super) part_epoch: PartEpoch,
     pub(super) min_isr: u32,
-    /// How batches are compressed that come plain.
+    /// The compression to apply to uncompressed batches.
     pub(super) compression: Option<Compression>,
-    /// In-sync replicas that the image does not show as fenced.
+    /// The number of in-sync replicas that the image does not show as fenced.
     pub(super) alive: u32,
     pub(super) followers: BTreeMap<BrokerId, Progress>,
     pub(super) asked: Option<Asked>,
     pub(super) tail: Tail,
-    /// Waiting for the high watermark, in the order of the log.
+    /// Publishes that wait for the high watermark, in log order.
     pub(super) waiting_all: VecDeque<Waiting>,
 
-    /// Waiting for the own disk, in the order of the log.
+    /// Publishes that wait for the leader's own disk, in log order.
     pub(super) waiting_leader: VecDeque<Waiting>,
-    /// Waiting for proof of leadership, in the order of asking.
+    /// Queries that wait for a leadership confirmation, in order of arrival.
     pub(super) confirming: VecDeque<Confirming>,
 }
 
-/// A publisher to be answered once the log is safe up to `end`.
+/// A publish to acknowledge once the log is durable up to `end`.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) end: Offset,
@@ -44,18 +45,19 @@ pub(super) struct Waiting {
     pub(super) appended: Appended,
 }
 
-/// Somebody who is answered once it is known whether this broker still leads.
+/// A response that is held until it is known whether this broker still leads.
 #[derive(Debug)]
 pub(super) struct Confirming {
-    /// Number of the last request that was sent before the question came.
+    /// The number of the last replication request that was sent before the query arrived.
     pub(super) after: u64,
     pub(super) ticket: Ticket,
-    /// Why a publisher's records are not taken; `None`: only the proof was asked for.
+    /// Why a publish is rejected. `None` for a plain leadership confirmation.
     pub(super) refusal: Option<AppendError>,
 }
 
 impl Confirming {
-    /// Makes the answer. A publisher that was refused by a leader of before is to ask the present one.
+    /// Makes the answer. A publisher that was refused by a leader of before is to ask the present
+    /// one.
     pub(super) fn answer(self, leads: bool, leader: Option<BrokerId>) -> Action {
         let Self {
             ticket, refusal, ..
@@ -74,61 +76,64 @@ impl Confirming {
     }
 }
 
-/// A wish for other in-sync replicas that is not answered by an image yet.
+/// A pending ISR change request, whose outcome no image has shown yet.
 #[derive(Debug)]
 pub(super) struct Asked {
-    /// All wanted members, as registered when asked for.
+    /// All requested members, with their broker epochs at the time of the request.
     pub(super) isr: Vec<(BrokerId, BrokerEpoch)>,
-    /// Everyone whom a wish at this `part_epoch` would add, the present wish or an earlier one that it replaces: any of
-    /// them may still be granted, one at most.
+    /// Everyone whom a wish at this `part_epoch` would add, the present wish or an earlier one that
+    /// it replaces: any of them may still be granted, one at most.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
-    /// The present wish would be refused.
+    /// Whether the controller would reject the current request.
     pub(super) is_unusable: bool,
     pub(super) again_at: Mono,
 }
 
-/// What decides who is in sync.
+/// The criteria for ISR membership.
 #[derive(Clone, Copy)]
 pub(super) struct Criteria<'a> {
     pub(super) steady: u64,
-    /// A member that has been behind for so long leaves.
+    /// A member that has lagged for this long is removed.
     pub(super) lag_ms_max: u64,
-    /// Only a follower that has responded since then joins.
+    /// A follower can join only if it has responded since this time.
     pub(super) heard_since: Mono,
-    /// These brokers would delay every commit, so they are members only where the others are too few.
+    /// These brokers would delay every commit, so they are members only where the others are too
+    /// few.
     pub(super) impaired: &'a BTreeSet<BrokerId>,
 }
 
-/// How far one follower is, as the leader knows.
+/// The leader's view of one follower's progress.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The process that `matched` is about.
+    /// The broker epoch of the process that `matched` refers to.
     pub(super) registration: Option<BrokerEpoch>,
-    /// Whether the image shows it as silent.
+    /// Whether the image shows the follower as fenced.
     pub(super) fenced: bool,
-    /// Whether it may be added to the ISR.
+    /// Whether the follower may be added to the ISR.
     pub(super) active: bool,
-    /// Its synced log is proven to equal the leader's below this.
+    /// The follower's synced log is known to equal the leader's below this offset.
     pub(super) matched: Option<Offset>,
-    /// Its synced log is proven to start here or later.
+    /// The follower's synced log is known to start at or after this offset.
     pub(super) log_start: Offset,
-    /// Number of the newest request by which it took this leader for its leader; 0: none.
+    /// The number of the newest request that the follower accepted from this leader, or 0 for none.
     pub(super) proved: u64,
-    /// Where the next item starts: a batch boundary of the leader's log.
+    /// The offset at which the next item starts. It is a batch boundary of the leader's log.
     pub(super) next: Offset,
     pub(super) load: Load,
-    /// What it last acknowledged. `None` causes an item even if nothing has changed.
+    /// The bounds that the follower last acknowledged. `None` causes an item to be sent even if
+    /// nothing has changed.
     pub(super) bounds: Option<Bounds>,
-    /// When it last proved anything: who is silent does not join, however little there was to prove.
+    /// When it last proved anything: who is silent does not join, however little there was to
+    /// prove.
     pub(super) matched_at: Option<Mono>,
-    /// Nothing is sent before.
+    /// Nothing is sent to the follower before this time.
     pub(super) hold_until: Mono,
     pub(super) lag: Option<Lag>,
-    /// It was reported to have lost committed records.
+    /// Whether the follower has already been reported for losing committed records.
     pub(super) has_lost_records: bool,
 }
 
-/// What every item tells a follower about the leader's log.
+/// The bounds of the leader's log, which every item carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) log_start: Offset,
@@ -138,20 +143,21 @@ pub(super) struct Bounds {
 /// Where the batches of the next item come from.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Load {
-    /// From memory, or there are none.
+    /// The batches come from memory, or there are none.
     #[default]
     No,
-    /// From disk; asked for from this offset.
+    /// A disk read from this offset is in progress.
     Asked(Offset),
-    /// From disk; here they are.
+    /// The batches have been read from disk.
     Ready(VecDeque<Batch>),
 }
 
-/// How long a member has been behind, on a clock that stands still while the leader itself is the cause.
+/// How long a member has been behind, on a clock that stands still while the leader itself is the
+/// cause.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Lag {
     pub(super) before: u64,
-    /// Since when it runs; `None` while paused.
+    /// When the timer was last started. `None` while it is paused.
     pub(super) since: Option<u64>,
 }
 
@@ -191,7 +197,8 @@ impl Progress {
         }
     }
 
-    /// Drops loaded batches that the follower has; returns whether that used them up.
+    /// Drops the loaded batches that the follower already has. Returns whether that used up the
+    /// load.
     pub(super) fn drop_loaded(&mut self) -> bool {
         let Load::Ready(batches) = &mut self.load else {
             return false;
@@ -209,8 +216,8 @@ impl Progress {
         used_up
     }
 
-    /// Ends the time of being behind for a member that has all that was there when it was asked. If more has come since,
-    /// a new time begins.
+    /// Ends the time of being behind for a member that has all that was there when it was asked. If
+    /// more has come since, a new time begins.
     pub(super) fn judge_lag(&mut self, was_even: bool, is_even: bool, steady: u64) {
         if self.lag.is_some() && was_even {
             self.lag = (!is_even).then_some(Lag {
@@ -221,7 +228,7 @@ impl Progress {
     }
 }
 
-/// Returns how the image registers a broker.
+/// Returns a broker's epoch and state in the image.
 pub(super) fn registration(image: &Image, id: BrokerId) -> Option<(BrokerEpoch, BrokerState)> {
     image
         .brokers
@@ -230,7 +237,7 @@ pub(super) fn registration(image: &Image, id: BrokerId) -> Option<(BrokerEpoch, 
 }
 
 impl Leading {
-    /// Starts a term at the present log end.
+    /// Starts a leader epoch at the current log end.
     pub(super) fn new(log: &Log, entry: &PartitionEntry, min_isr: u32) -> Self {
         Self {
             epoch_start: log.end,
@@ -257,9 +264,10 @@ impl Leading {
 
     /// Returns the high watermark as it should be (R3: never below the present one).
     ///
-    /// It is the minimum over the maximal ISR: whichever of the committed and the wished-for ISR the controller elects
-    /// from, every member holds what is committed. With fewer than `min_isr` committed members it stands still, since
-    /// losing `min_isr - 1` volumes must not lose a committed record (R1).
+    /// It is the minimum over the maximal ISR: whichever of the committed and the wished-for ISR
+    /// the controller elects from, every member holds what is committed. With fewer than `min_isr`
+    /// committed members it stands still, since losing `min_isr - 1` volumes must not lose a
+    /// committed record (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
         let committed = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
         let needed = if rules.without(Weakening::CommitBelowMinIsr) {
@@ -267,7 +275,8 @@ impl Leading {
         } else {
             self.min_isr.max(1)
         };
-        // The records that this leader found are committed in its epoch, which its disk must show first (R7).
+        // The records that this leader found are committed in its epoch, which its disk must show
+        // first (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if committed < needed || is_verifying {
             return log.high_watermark;
@@ -297,7 +306,8 @@ impl Leading {
         end.max(log.high_watermark)
     }
 
-    /// Returns the offset below which no later leader can have a record, and no live follower has one.
+    /// Returns the offset below which no later leader can have a record, and no live follower has
+    /// one.
     pub(super) fn low_watermark(&self, log: &Log) -> Offset {
         let counted = self
             .followers
@@ -308,7 +318,7 @@ impl Leading {
             .fold(log.synced_start, Offset::min)
     }
 
-    /// Takes the publishers that may be answered now.
+    /// Removes and returns the publishes that can be acknowledged now.
     pub(super) fn answerable(&mut self, log: &Log) -> Vec<(Ticket, Appended)> {
         let mut done = Vec::new();
         for (queue, end) in [
@@ -328,14 +338,16 @@ impl Leading {
         done
     }
 
-    /// Remembers a publisher; one that wants no wait is given back to be answered.
+    /// Queues a publish for acknowledgement. A publish that needs no wait is returned, to be
+    /// acknowledged immediately.
     pub(super) fn wait(&mut self, acks: Acks, waiting: Waiting) -> Option<Waiting> {
         let queue = match acks {
             Acks::All => &mut self.waiting_all,
             Acks::Leader => &mut self.waiting_leader,
             Acks::None => return Some(waiting),
         };
-        // Almost always the back: only records that are sent again are in the log before others that wait.
+        // Almost always the back: only records that are sent again are in the log before others
+        // that wait.
         let later = queue
             .iter()
             .rev()
@@ -345,9 +357,9 @@ impl Leading {
         None
     }
 
-    /// Returns whether a follower outside the ISR holds all that any committed record needs: what this leader has
-    /// committed, and everything that earlier leaders may have (a fresh leader's high watermark lags behind theirs, but
-    /// its log at the start of its term holds all of it).
+    /// Returns whether a follower outside the ISR holds all that any committed record needs: what
+    /// this leader has committed, and everything that earlier leaders may have (a fresh leader's
+    /// high watermark lags behind theirs, but its log at the start of its term holds all of it).
     fn may_join(&self, id: BrokerId, log: &Log, heard_since: Mono, rules: Rules) -> bool {
         let Some(progress) = self.followers.get(&id) else {
             return false;
@@ -358,7 +370,8 @@ impl Leading {
             log.high_watermark.max(self.epoch_start)
         };
         let heard = progress.matched_at.is_some_and(|at| at >= heard_since);
-        // As the next leader, it would serve deleted records again.
+        // A follower that has not trimmed its log would serve deleted records again if it became
+        // the leader.
         let trimmed = progress.log_start >= log.start;
         heard
             && trimmed
@@ -366,8 +379,8 @@ impl Leading {
             && progress.matched.is_some_and(|matched| matched >= floor)
     }
 
-    /// Returns whether a follower must respond to an item even if nothing has changed: to prove this leader's leadership, or to
-    /// show that it is still there before it joins the ISR.
+    /// Returns whether a follower must respond to an item even if nothing has changed: to prove
+    /// this leader's leadership, or to show that it is still there before it joins the ISR.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
         let unheard = |progress: &Progress| {
             progress.active && progress.matched_at.is_some_and(|at| at < heard_since)
@@ -376,15 +389,16 @@ impl Leading {
             || (!self.isr.contains(&id) && self.followers.get(&id).is_some_and(unheard))
     }
 
-    /// Returns whether a follower's catch-up may be slowed down: no publisher waits for it.
+    /// Returns whether a follower's catch-up may be throttled, which is the case if no publisher
+    /// waits for it.
     pub(super) fn is_throttled(&self, id: BrokerId) -> bool {
         !self.may_lead_next(id) && self.alive >= self.min_isr
     }
 
     /// Returns the ISR to ask for, if it differs from the committed one.
     ///
-    /// The members that remain must number `min_isr` (the ISR floor of KIP-966 in its simplest form):
-    /// dead members stay and block, rather than leave records with too few copies.
+    /// The members that remain must number `min_isr` (the ISR floor of KIP-966 in its simplest
+    /// form): dead members stay and block, rather than leave records with too few copies.
     pub(super) fn wanted(
         &self,
         log: &Log,
@@ -424,13 +438,15 @@ impl Leading {
                 .count();
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
-        // If the rest cannot commit either, the fault may be this leader's, and every follower is a possible successor.
+        // If the rest cannot commit either, the fault may be this leader's, and every follower is a
+        // possible successor.
         let mut lagging = self.lagging(steady, lag_ms_max);
         lagging.retain(|id| {
             commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
         });
 
-        // A fenced member would have the whole wish refused, so it is let go where the floor allows.
+        // A fenced member would have the whole wish refused, so it is let go where the floor
+        // allows.
         let fenced = self
             .followers
             .iter()
@@ -456,13 +472,14 @@ impl Leading {
 
     /// Learns the outcome of a wish, or that it can never succeed.
     ///
-    /// A wish is refused unless its `part_epoch` matches the image and everyone whom it adds is registered as it says, and
-    /// active. It may be in the controller's inbox for any time, so an added member counts until there is proof. A new
-    /// `part_epoch` is one. The other: at an unchanged `part_epoch` the image shows that member registered anew. No wish
-    /// with it was done before this image; after it, none can be, because broker epochs never come back. That the image
-    /// shows the member fenced is no proof: a controller may take it back under the same registration before it reads the
-    /// wish. Then the wish is withdrawn instead: one for the committed ISR itself moves `part_epoch`, and all older ones
-    /// are void.
+    /// A wish is refused unless its `part_epoch` matches the image and everyone whom it adds is
+    /// registered as it says, and active. It may be in the controller's inbox for any time, so an
+    /// added member counts until there is proof. A new `part_epoch` is one. The other: at an
+    /// unchanged `part_epoch` the image shows that member registered anew. No wish with it was done
+    /// before this image; after it, none can be, because broker epochs never come back. That the
+    /// image shows the member fenced is no proof: a controller may take it back under the same
+    /// registration before it reads the wish. Then the wish is withdrawn instead: one for the
+    /// committed ISR itself moves `part_epoch`, and all older ones are void.
     pub(super) fn learn(&mut self, entry: &PartitionEntry, min_isr: u32, image: &Image) {
         self.min_isr = min_isr;
         if entry.part_epoch != self.part_epoch {
@@ -486,7 +503,7 @@ impl Leading {
         self.alive = u32::try_from(self.isr.iter().filter(alive).count()).unwrap_or(u32::MAX);
     }
 
-    /// Returns the members that have been behind for at least `lag_max` ms, the worst first.
+    /// Returns the members that have lagged for at least `lag_max` milliseconds, the worst first.
     fn lagging(&self, steady: u64, lag_max: u64) -> Vec<BrokerId> {
         let total = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
         let mut late: Vec<(u64, BrokerId)> = self
@@ -499,7 +516,7 @@ impl Leading {
         late.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns below which offset every follower has proven to hold the log.
+    /// Returns the offset below which every follower is known to hold the log.
     pub(super) fn held_by_all(&self) -> Option<Offset> {
         self.followers
             .values()
@@ -510,13 +527,16 @@ impl Leading {
     }
 }
 
-/// Returns where a follower's log may agree with the leader's, given the follower's newest epoch not above the one it
-/// was asked about and where that ends (KIP-101, KIP-279). Always a batch boundary of the leader's log:
+/// Returns where a follower's log may agree with the leader's, given the follower's newest epoch
+/// not above the one it was asked about and where that ends (KIP-101, KIP-279). Always a batch
+/// boundary of the leader's log:
 ///
-/// - The leader has records of `epoch` too. One broker wrote them all, so both logs hold a prefix of the same records up
-///   to the lower end. Batches keep their bounds, so the follower's end is a batch boundary here as well, or lies in a gap.
-/// - It has not. Then all of them are in conflict, and the search goes on from the end of the leader's next older epoch;
-///   the follower's `end_offset` may be inside a batch here and is of no use.
+/// - The leader has records of `epoch` too. One broker wrote them all, so both logs hold a prefix
+///   of the same records up to the lower end. Batches keep their bounds, so the follower's end is a
+///   batch boundary here as well, or lies in a gap.
+/// - It has not. Then all of them are in conflict, and the search goes on from the end of the
+///   leader's next older epoch; the follower's `end_offset` may be inside a batch here and is of no
+///   use.
 pub(super) fn agreement(log: &Log, epoch: LeaderEpoch, end_offset: Offset) -> Offset {
     match log.epochs.newest_up_to(epoch, log.end) {
         Some((found, end)) if found == epoch => end.min(end_offset).max(log.start),

@@ -1,4 +1,5 @@
-//! Links to the followers' brokers: one request under way for each broker, all partitions sharing it.
+//! Links to the followers' brokers: one request under way for each broker, all partitions sharing
+//! it.
 
 use super::leader::{self, Bounds, Lag, Load, Progress};
 use super::log::Log;
@@ -19,67 +20,71 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The link to one broker.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    /// Partitions that are led here and have a replica there.
+    /// The partitions that this broker leads and that have a replica on the other broker.
     pub(super) led: Turns,
-    /// Partitions that may have something to send. Whatever gives a partition something to send must add it: no timer does.
+    /// Partitions that may have something to send. Whatever gives a partition something to send
+    /// must add it: no timer does.
     pub(super) queue: Turns,
-    /// Partitions whose only news is their high watermark. It travels with the next commit's records, if one is imminent: a request
-    /// of its own would keep them waiting.
+    /// Partitions whose only news is their high watermark. It travels with the next commit's
+    /// records, if one is imminent: a request of its own would keep them waiting.
     deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
-    /// Nothing is sent before; grows while the broker does not answer.
+    /// Nothing is sent before this time. The backoff grows while the broker does not respond.
     ready_at: Mono,
     backoff_ms: u64,
-    /// Since when no request has had a response, on the steady clock.
+    /// Since when all requests have failed, on the `steady` clock.
     failing_since: Option<u64>,
-    /// Batches on their way from disk or waiting to be sent, by the epoch they were asked for in.
+    /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
+    /// leader epoch in which the read was requested.
     pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// Partitions that wait for room among the loads, and whose publishers wait for this follower.
+    /// Partitions that wait for a free slot in `loads`, and whose publishers wait for this
+    /// follower.
     pub(super) wait_urgent: Turns,
-    /// The other partitions that wait for room. They also wait for the throttle.
+    /// The other partitions that wait for a free slot in `loads`. They also wait for the throttle.
     pub(super) wait_throttled: Turns,
     pub(super) throttle: Throttle,
 }
 
 #[derive(Debug)]
 struct Outstanding {
-    /// Of all requests of this broker.
+    /// The request's sequence number among all replication requests of this broker.
     number: u64,
     to_epoch: BrokerEpoch,
     items: Vec<Sent>,
-    /// Partitions of which batches are under way.
+    /// The partitions that have batches in this request.
     carried: BTreeSet<TopicPartition>,
     /// Bytes that were read from disk for throttled partitions.
     catch_up_bytes: usize,
 }
 
-/// What the leader must remember of an item to understand its outcome.
+/// The data of a sent item that the leader needs to interpret its outcome.
 #[derive(Debug, Clone, Copy)]
 struct Sent {
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
     from: Offset,
-    /// End of what the item can prove.
+    /// The highest offset that the follower's response to this item can acknowledge.
     end: Offset,
-    /// End of the leader's log when it was sent: who proves that much was not behind then.
+    /// The leader's log end when the item was sent. A follower that acknowledges this offset was
+    /// not lagging at that time.
     log_end: Offset,
     bounds: Bounds,
 }
 
-/// What a partition has for a link.
+/// What a partition has to send over a link.
 enum Next {
     Nothing,
     /// Only a new high watermark, which can wait.
     Later,
-    /// More than fits into this request.
+    /// The partition's data does not fit in this request.
     NoRoom,
     Item(ReplicateItem),
-    /// Batches must come from disk first.
+    /// Batches must be read from disk first.
     Load(Offset),
 }
 
 impl Pushes {
-    /// Returns whether batches of a partition are under way and not answered for.
+    /// Returns whether batches of a partition are in flight and not yet acknowledged.
     pub(super) fn carries(&self, partition: TopicPartition) -> bool {
         self.outstanding
             .as_ref()
@@ -90,9 +95,11 @@ impl Pushes {
         self.outstanding.is_none() && self.queue.is_empty()
     }
 
-    /// Notes bytes that were published to a partition in which the follower is throttled.
+    /// Credits the throttle with bytes that were published to a partition in which the follower is
+    /// throttled.
     pub(super) fn note_published(&mut self, bytes: usize) {
-        // What is published while the follower is down belongs to its backlog.
+        // Records that are published while the follower is down are part of its backlog, and earn
+        // no credit.
         if self.backoff_ms == 0 {
             self.throttle.earn(bytes);
         }
@@ -107,7 +114,7 @@ impl Pushes {
         any
     }
 
-    /// Takes the next partition to look at, and returns whether it may start a load.
+    /// Removes the next partition to serve, and returns it with whether it may start a disk read.
     fn pop(&mut self, now: Mono) -> Option<(TopicPartition, bool)> {
         let mut loading = None;
         if self.loads.len() < LOADS_MAX {
@@ -130,7 +137,8 @@ impl Pushes {
 }
 
 impl Replicas {
-    /// Returns the followers' brokers that have not responded for seconds. Small messages may still reach them.
+    /// Returns the followers' brokers that have not responded for seconds. Small messages may still
+    /// reach them.
     pub fn unresponsive(&self) -> BTreeSet<BrokerId> {
         let has_failed = |link: &Pushes| {
             link.failing_since
@@ -143,7 +151,7 @@ impl Replicas {
             .collect()
     }
 
-    /// Queues a partition at one follower's link.
+    /// Queues a partition on one follower's link.
     pub(super) fn wake(&mut self, partition: TopicPartition, id: BrokerId) {
         self.links.entry(id).or_default().queue.insert(partition);
         self.busy.insert(id);
@@ -197,7 +205,7 @@ impl Replicas {
         }
     }
 
-    /// Releases what a follower that was removed from its partition held outside of it.
+    /// Releases the lag timer and link resources of a follower that was removed from a partition.
     pub(super) fn forget_follower(
         &mut self,
         partition: TopicPartition,
@@ -211,7 +219,7 @@ impl Replicas {
         }
     }
 
-    /// Sends what there is to send to a broker, unless a request to it is under way.
+    /// Sends pending items to a broker, unless a request to it is already in flight.
     pub(super) fn pump(&mut self, id: BrokerId) {
         let now = self.now;
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
@@ -224,7 +232,8 @@ impl Replicas {
             return;
         };
         if link.outstanding.is_none() && link.ready_at <= now {
-            // One item is enough to notice that a broker is back, however many partitions wait for it.
+            // One item is enough to notice that a broker is back, however many partitions wait for
+            // it.
             let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
             let items = self.gather_items(id, &mut link, if is_down { 1 } else { usize::MAX });
             if !items.is_empty() {
@@ -312,7 +321,8 @@ impl Replicas {
         items
     }
 
-    /// Makes the next item of a partition for a follower. `room` may be passed by the first item of a request only.
+    /// Makes the next item of a partition for a follower. `room` may be passed by the first item of
+    /// a request only.
     fn next_item(
         &mut self,
         partition: TopicPartition,
@@ -330,7 +340,8 @@ impl Replicas {
             return Next::Nothing;
         };
         if progress.load == Load::No {
-            // What lies before is deleted; a follower that lacks it starts over here.
+            // Records before the log start are deleted. A follower that lacks them restarts its log
+            // there.
             progress.next = progress.next.max(log.start);
         }
         if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
@@ -360,7 +371,8 @@ impl Replicas {
             Load::No | Load::Asked(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Asked(_) => match leading.tail.from(progress.next) {
                 Some(found) => take(found.map(attach), limit),
-                // Where the logs agree is found without reading; only then is it worth while.
+                // Find the matching offset with empty items first. Reading from disk is only
+                // worthwhile after that.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
                 None => {
@@ -385,7 +397,7 @@ impl Replicas {
         Next::Item(item(partition, log, progress.next, batches))
     }
 
-    /// Takes the outcome of a request.
+    /// Handles the outcome of a replication request.
     pub(super) fn replied(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
         let bound = !self.rules.without(Weakening::NoBrokerEpoch);
         let Some(link) = self.links.get_mut(&from) else {
@@ -417,7 +429,8 @@ impl Replicas {
         }
     }
 
-    /// Backs off from a broker that did not answer; what was sent to it goes again, whether it arrived or not.
+    /// Backs off from a broker that did not answer; what was sent to it goes again, whether it
+    /// arrived or not.
     fn unanswered(&mut self, id: BrokerId, items: &[Sent]) {
         let (now, least, most) = (
             self.now,
@@ -442,7 +455,8 @@ impl Replicas {
                 continue;
             };
             progress.bounds = None;
-            // A member that lacks no record still blocks the proof of leadership.
+            // An unresponsive member blocks leadership confirmation even if it lacks no records, so
+            // it counts as lagging.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
@@ -476,7 +490,8 @@ impl Replicas {
         let Some(progress) = leading.followers.get_mut(&id) else {
             return;
         };
-        // The answer of an earlier process says nothing about the log of the present one (KIP-903).
+        // A response from an earlier process implies nothing about the log of the current one
+        // (KIP-903).
         if bound && progress.registration != Some(request.to_epoch) {
             return;
         }
@@ -484,7 +499,7 @@ impl Replicas {
             ReplicateOutcome::Matched { match_end } => {
                 let match_end = match_end.min(if own_end { log.end } else { sent.end });
                 progress.matched = progress.matched.max(Some(match_end));
-                // A follower deletes only what it knows to be committed.
+                // A follower deletes only records that it knows to be committed.
                 progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
                 progress.matched_at = Some(now);
@@ -519,7 +534,8 @@ impl Replicas {
                 self.start_over(partition, id, next, hold);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // Not adopted: this broker may be the one that the image, once it arrives, gives that epoch to.
+                // Not adopted: this broker may be the one that the image, once it arrives, gives
+                // that epoch to.
                 self.set_part(partition, super::replica::Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
@@ -536,7 +552,8 @@ impl Replicas {
         }
     }
 
-    /// Looks for agreement from `next` on; what was proven before does not count any more.
+    /// Restarts the search for the matching offset at `next`, and discards the follower's earlier
+    /// progress.
     fn start_over(&mut self, partition: TopicPartition, id: BrokerId, next: Offset, hold: Mono) {
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
@@ -558,7 +575,8 @@ impl Replicas {
     }
 }
 
-/// Takes batches up to `limit` bytes; without a limit those that fit into a request, and always the first.
+/// Takes batches up to `limit` bytes; without a limit those that fit into a request, and always the
+/// first.
 fn take(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
     let most = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
     let mut taken = Vec::new();

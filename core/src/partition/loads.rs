@@ -1,4 +1,5 @@
-//! Reads from disk for followers that are behind the tail in memory: a few at a time for each link.
+//! Disk reads for followers that are behind the in-memory tail. Each link runs only a few at a
+//! time.
 
 use super::leader::Load;
 use super::link::Pushes;
@@ -11,7 +12,8 @@ use crate::limits::LOAD_BYTES_MAX;
 use crate::record::Batch;
 
 impl Replicas {
-    /// Reads batches for a follower if it is the partition's turn, and otherwise queues the partition for one.
+    /// Reads batches for a follower if it is the partition's turn, and otherwise queues the
+    /// partition for one.
     pub(super) fn load(
         &mut self,
         partition: TopicPartition,
@@ -36,7 +38,7 @@ impl Replicas {
             lag.pause(steady);
         }
         if link.loads.contains_key(&partition) {
-            // A read that was given up is still in progress. Its arrival wakes the partition.
+            // An abandoned read is still in progress. Its completion wakes the partition.
             return;
         }
         if !has_turn {
@@ -56,8 +58,8 @@ impl Replicas {
         });
     }
 
-    /// Gives up loaded batches. One that is still being read keeps its place until it arrives: two reads of one partition
-    /// could not be told apart.
+    /// Gives up loaded batches. One that is still being read keeps its place until it arrives: two
+    /// reads of one partition could not be told apart.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
         if let (Load::Ready(_), Some(link)) = (load, self.links.get_mut(&id)) {
             link.loads.remove(&partition);
@@ -65,7 +67,7 @@ impl Replicas {
         }
     }
 
-    /// Takes batches read from disk.
+    /// Handles batches that were read from disk.
     pub(super) fn loaded(
         &mut self,
         id: BrokerId,
@@ -73,7 +75,7 @@ impl Replicas {
         from: Offset,
         mut batches: Vec<Batch>,
     ) {
-        // A gap may have grown over the place where the follower's log ends.
+        // Compaction may have extended a gap over the follower's log end.
         if let Some(first) = batches
             .first_mut()
             .filter(|first| first.is_gap() && first.base_offset() < from)
@@ -112,7 +114,8 @@ impl Replicas {
     }
 }
 
-/// Returns whether batches read from disk are the log's from the one that contains `from` on.
+/// Returns whether batches that were read from disk still match the log, starting with the batch
+/// that contains `from`.
 fn fits(log: &Log, from: Offset, batches: &[Batch]) -> bool {
     let Some(first) = batches.first() else {
         return false;

@@ -1,4 +1,4 @@
-//! What a replica knows of its log without reading it.
+//! A replica's in-memory metadata about its log.
 
 use super::epochs::Epochs;
 use super::producers::Producers;
@@ -8,26 +8,27 @@ use crate::ids::{LeaderEpoch, Offset};
 use crate::record::Batch;
 use std::collections::VecDeque;
 
-/// Bounds of a log as it will be once every issued write is synced, and how much of it is.
+/// The bounds that a log will have once every issued write is synced, and how much of it is synced
+/// already.
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    /// Highest leader epoch adopted.
+    /// The highest leader epoch that the replica has adopted.
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) high_watermark: Offset,
-    /// As last put into a write.
+    /// The high watermark in the most recently issued write.
     pub(super) high_watermark_written: Offset,
-    /// Everything below it is on disk in its final form.
+    /// All records below this offset are on disk in their final form.
     pub(super) synced_end: Offset,
-    /// Where the log starts after a restart.
+    /// The log start that is on disk, which applies after a restart.
     pub(super) synced_start: Offset,
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) verified: Verified,
     /// The write that stores `verified`, until it is synced.
     pub(super) verifying: Option<WriteId>,
-    /// The start and end of the log after each write.
+    /// The start and end of the log after each unsynced write.
     unsynced: VecDeque<(WriteId, Offset, Offset)>,
 }
 
@@ -56,7 +57,7 @@ impl Log {
         log
     }
 
-    /// Draws the consequences for transactions of a new high watermark or log start.
+    /// Updates the transaction state after the high watermark or the log start has changed.
     pub(super) fn advance_stable(&mut self) {
         self.producers
             .transactions
@@ -67,14 +68,15 @@ impl Log {
         self.start == self.end
     }
 
-    /// Returns the epoch of the record before `from`; 0 if there is none, or it is deleted and no longer known.
+    /// Returns the epoch of the record before `from`; 0 if there is none, or it is deleted and no
+    /// longer known.
     pub(super) fn epoch_before(&self, from: Offset) -> LeaderEpoch {
         from.checked_sub(1)
             .and_then(|before| self.epochs.epoch_at(before))
             .unwrap_or_default()
     }
 
-    /// Appends a batch in the write `id`, which is `write` of this log.
+    /// Appends a batch as part of the write `id`. `write` is this log's part of that write.
     pub(super) fn append(&mut self, id: WriteId, write: &mut ReplicaWrite, batch: &Batch) {
         debug_assert_eq!(batch.base_offset(), self.end, "batches are contiguous");
         self.end = batch.end_offset();
@@ -90,7 +92,7 @@ impl Log {
         write.batches.push(batch.clone());
     }
 
-    /// Drops the log's end in the write `id`.
+    /// Truncates the log as part of the write `id`.
     pub(super) fn truncate(&mut self, id: WriteId, to: Offset) {
         self.forget_above(to);
         self.end = to;
@@ -99,7 +101,8 @@ impl Log {
         self.touch(id);
     }
 
-    /// Drops all and starts again at `at` in the write `id`. What lies below is committed: the leader deleted it.
+    /// Drops all and starts again at `at` in the write `id`. What lies below is committed: the
+    /// leader deleted it.
     pub(super) fn reset(&mut self, id: WriteId, at: Offset) {
         self.forget_above(at);
         self.start = at;
@@ -110,12 +113,13 @@ impl Log {
         self.touch(id);
     }
 
-    /// Notes that the log matches its leader's below `end`. Returns what the write `id` must store, if anything.
+    /// Notes that the log matches its leader's below `end`. Returns what the write `id` must store,
+    /// if anything.
     pub(super) fn verify(&mut self, id: WriteId, end: Offset) -> Option<Verified> {
         let epoch = self.leader_epoch;
         let is_known =
             self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
-        // A record of this epoch proves as much.
+        // A record from the current epoch proves the same, so nothing needs to be stored.
         if is_known || self.end == 0 || self.epoch_before(self.end) == epoch {
             return None;
         }
@@ -127,7 +131,7 @@ impl Log {
         Some(self.verified)
     }
 
-    /// Records that the write `id` concerns this log.
+    /// Records that the write `id` changes this log.
     pub(super) fn touch(&mut self, id: WriteId) {
         match self.unsynced.back_mut() {
             Some(last) if last.0 == id => *last = (id, self.start, self.end),
@@ -135,8 +139,8 @@ impl Log {
         }
     }
 
-    // A write still under way may sync records that a later one drops: they must never count as synced, or a leader
-    // that follows would count its own unsynced replacement of them.
+    // A write still under way may sync records that a later one drops: they must never count as
+    // synced, or a leader that follows would count its own unsynced replacement of them.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
         for (.., end) in &mut self.unsynced {
@@ -144,7 +148,7 @@ impl Log {
         }
     }
 
-    /// Learns that all writes up to `id` are synced.
+    /// Records that all writes up to `id` are synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.verifying.take_if(|write| *write <= id);
         while let Some((_, start, end)) = self.unsynced.pop_front_if(|(write, ..)| *write <= id) {
@@ -157,7 +161,7 @@ impl Log {
         self.unsynced.back().map(|(id, ..)| *id)
     }
 
-    /// Returns below which offset readers find committed records on disk.
+    /// Returns the offset below which records are committed and on disk, and therefore readable.
     pub(super) fn readable_end(&self) -> Offset {
         self.high_watermark.min(self.synced_end).max(self.start)
     }

@@ -1,35 +1,37 @@
-//! How an append ends.
+//! The results and errors of an append.
 
 use crate::ids::{BrokerId, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-/// Where a publish ended up.
+/// Where the records of a publish were stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Appended {
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// Timestamp given to the records, ms since 1970.
+    /// The timestamp that was assigned to the records, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
-    /// In-sync replicas at the time.
+    /// The in-sync replicas at the time of the acknowledgement.
     pub isr: Vec<BrokerId>,
-    /// These records were sent before, by an idempotent producer or with the same idempotency key. This is where they were put then.
+    /// These records were sent before, by an idempotent producer or with the same idempotency key.
+    /// This is where they were put then.
     #[serde(default)]
     pub duplicate: bool,
 }
 
-/// Why a publish was not acknowledged.
+/// Why a publish was not acknowledged. A *definite* error means that this request wrote nothing.
+/// After an *ambiguous* error, the records may or may not be stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "error", rename_all = "snake_case")]
 pub enum AppendError {
-    /// Another broker leads (or none). Definite: nothing was written.
+    /// Another broker leads the partition, or none does. Definite.
     #[error("this broker does not lead the partition")]
     NotLeader {
-        /// Who may.
+        /// The probable leader, if known.
         leader: Option<BrokerId>,
     },
-    /// Fewer live in-sync replicas than `min_isr`. Definite: nothing was written.
+    /// There are fewer live in-sync replicas than `min_isr`. Definite.
     #[error(
         "too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}"
     )]
@@ -42,23 +44,25 @@ pub enum AppendError {
     /// The log does not end where the publisher expects. Definite.
     #[error("the log ends at {log_end}, not at the offset that the request expected")]
     UnexpectedEnd {
-        /// Where it ends.
+        /// The actual log end.
         log_end: Offset,
     },
-    /// An idempotent producer's records do not follow its last ones. Definite: nothing was written.
+    /// An idempotent producer's sequence does not follow its previous records. Definite.
     #[error("the records are out of order: the producer's next sequence is {expected}")]
     OutOfOrder {
-        /// The sequence after the last one in the log; 4294967296 if this producer epoch has none left.
+        /// The sequence after the last one in the log; 4294967296 if this producer epoch has none
+        /// left.
         expected: u64,
     },
-    /// A producer of this id and a higher epoch has taken over. Definite: nothing was written.
+    /// A producer with the same id and a higher epoch has taken over. Definite.
     #[error("the producer was replaced by one with epoch {epoch}")]
     ProducerFenced {
         /// The higher epoch.
         epoch: u16,
     },
-    /// The log holds later records of an idempotent producer's epoch, and these are not among those that are remembered:
-    /// they were stored and forgotten, or the later ones overtook them. Nothing was written.
+    /// The log holds later records of an idempotent producer's epoch, and these are not among those
+    /// that are remembered: they were stored and forgotten, or the later ones overtook them.
+    /// Nothing was written.
     #[error(
         "later records of this producer are already stored, so this request wrote nothing. Either an \
          earlier attempt already stored these records, or a later batch overtook them and they were never \
@@ -69,27 +73,32 @@ pub enum AppendError {
     /// The idempotency key was used for another request. Definite.
     #[error("the idempotency key was used for a different request")]
     KeyReused,
-    /// The first request with this idempotency key was divided among other partitions. Definite.
+    /// The first request with this idempotency key was split across a different set of partitions.
+    /// Definite.
     #[error(
         "the topic's partitions changed while a request with this idempotency key was in flight"
     )]
     Repartitioned,
-    /// The producer's transaction has ended or does not include the partition, or its records lie outside its open one. Definite.
+    /// The producer's transaction has ended or does not include the partition, or its records lie
+    /// outside its open one. Definite.
     #[error("the records do not belong to the producer's open transaction")]
     NotInTransaction,
-    /// The storage takes no more. Definite.
+    /// The storage is full. Definite.
     #[error("the storage is full")]
     StorageFull,
-    /// Leadership was lost after the append: the records may or may not be kept. Ambiguous.
+    /// Leadership was lost after the append. Ambiguous.
     #[error("leadership was lost before the records were committed; they may or may not be stored")]
     Unknown,
-    /// The commit took longer than the publisher wanted to wait. Ambiguous. (Given by the shell.)
+    /// The publisher's timeout expired before the commit. Ambiguous. Only the shell returns this
+    /// error.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
-    /// Too much is waiting; come back later. Definite. (Given by the shell.)
+    /// Too many records are waiting to be written, so the publisher should retry later. Definite.
+    /// Only the shell returns this error.
     #[error("too many records are waiting to be written")]
     Overloaded,
-    /// As many delayed records wait as their leader keeps. Definite. (Given by the shell.)
+    /// The leader of the delayed records has reached its limit of pending records. Definite. Only
+    /// the shell returns this error.
     #[error("too many delayed records are waiting")]
     TooManyDelayed,
 }

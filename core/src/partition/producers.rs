@@ -1,8 +1,9 @@
-//! Idempotent producers: which batches of each the log holds, so that a batch that is sent again is answered and not
-//! appended again (P1).
+//! Idempotent producers: which batches of each the log holds, so that a batch that is sent again is
+//! answered and not appended again (P1).
 //!
-//! What is remembered follows from the log alone: every replica enters a batch as it appends it, so a new leader knows
-//! what the old one knew of all that is committed. After KIP-98, but by count instead of by time: no clock decides.
+//! What is remembered follows from the log alone: every replica enters a batch as it appends it, so
+//! a new leader knows what the old one knew of all that is committed. After KIP-98, but by count
+//! instead of by time: no clock decides.
 
 use super::transactions::{TransactionBatch, Transactions};
 use super::{AppendError, WriteId};
@@ -12,21 +13,21 @@ use crate::record::{Batch, Producer};
 use std::collections::{BTreeMap, VecDeque};
 use uuid::Uuid;
 
-/// One batch of an idempotent producer, as a replica remembers it beside its log.
+/// The metadata that a replica keeps, besides its log, for one batch of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerBatch {
-    /// Whose, in which of its terms, and the sequence of the first record.
+    /// The producer id, its epoch, and the sequence of the first record.
     pub producer: Producer,
-    /// Records, which number on from the first sequence.
+    /// The number of records. Their sequences are consecutive.
     pub count: u32,
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// The records' timestamp, ms since 1970.
+    /// The records' timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
 }
 
 impl ProducerBatch {
-    /// Returns what is remembered of a batch; `None` if it is no idempotent producer's.
+    /// Returns the metadata of a batch, or `None` if it is not from an idempotent producer.
     pub fn of(batch: &Batch) -> Option<Self> {
         batch.producer().map(|producer| Self {
             producer,
@@ -36,7 +37,8 @@ impl ProducerBatch {
         })
     }
 
-    /// The sequence after the last record's. One more than the largest sequence if the term has used all.
+    /// The sequence after the last record's. One more than the largest sequence if the term has
+    /// used all.
     fn next_sequence(&self) -> u64 {
         u64::from(self.producer.first_sequence) + u64::from(self.count)
     }
@@ -45,36 +47,37 @@ impl ProducerBatch {
 /// What a leader should do with a producer's batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Append it.
+    /// Append the batch.
     New,
-    /// The log holds these very records, from this offset on, with this timestamp.
+    /// The log already holds these records, at this offset and with this timestamp.
     Held {
         base_offset: Offset,
         timestamp_ms: i64,
     },
-    /// Do not append it.
+    /// Reject the batch.
     Refused(AppendError),
 }
 
-/// Orders producers of different partitions by their last batch: the write that appended it, or `None` for one that was found
-/// on disk, and then its timestamp.
+/// Orders producers of different partitions by their last batch: the write that appended it, or
+/// `None` for one that was found on disk, and then its timestamp.
 pub(super) type LastUse = (Option<WriteId>, i64);
 
 /// All idempotent producers of one log.
 #[derive(Debug, Default)]
 pub(super) struct Producers {
-    /// Batches of each, in the order of the log; never none.
+    /// The tracked batches of each producer, in log order. No list is empty.
     held: BTreeMap<Uuid, VecDeque<ProducerBatch>>,
-    /// Each producer by the offset of its last batch: who was silent longest comes first.
+    /// The producers by the offset of their last batch, so the one that has been idle longest comes
+    /// first.
     by_last: BTreeMap<Offset, (Uuid, LastUse)>,
-    /// A producer may have been forgotten, although there are fewer than [`PRODUCERS_MAX`].
+    /// Whether a producer may have been evicted even though there are fewer than [`PRODUCERS_MAX`].
     incomplete: bool,
-    /// Their transactions.
+    /// The producers' transactions.
     pub(super) transactions: Transactions,
 }
 
 impl Producers {
-    /// Takes what was stored, in the order of the log.
+    /// Restores the state from the stored batches, which must be in log order.
     pub(super) fn stored(batches: Vec<ProducerBatch>, transactions: Vec<TransactionBatch>) -> Self {
         let mut producers = Self {
             transactions: Transactions::stored(transactions),
@@ -97,8 +100,9 @@ impl Producers {
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
-    /// Enters a batch that is appended. Returns of whom everything below an offset is forgotten: batches that may still be
-    /// cut off the log are kept, and [`PRODUCER_BATCHES_MAX`] below them, so that a cut uncovers what was known before.
+    /// Enters a batch that is appended. Returns of whom everything below an offset is forgotten:
+    /// batches that may still be cut off the log are kept, and [`PRODUCER_BATCHES_MAX`] below them,
+    /// so that a cut uncovers what was known before.
     pub(super) fn enter(
         &mut self,
         batch: &Batch,
@@ -141,7 +145,8 @@ impl Producers {
         self.held.values().filter_map(VecDeque::back).copied()
     }
 
-    /// Finds the producer that has been idle longest, if all its batches are committed. One with an open transaction is not idle.
+    /// Finds the producer that has been idle longest, if all its batches are committed. One with an
+    /// open transaction is not idle.
     fn find_idlest(&self, high_watermark: Offset) -> Option<(Offset, Uuid, LastUse)> {
         let is_open = |id| {
             let number = self
@@ -156,19 +161,21 @@ impl Producers {
         committed.find(|(_, id, _)| !is_open(*id))
     }
 
-    /// Returns the last use of that producer.
+    /// Returns the last use of the producer that has been idle longest.
     pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
         self.find_idlest(high_watermark)
             .map(|(.., last_use)| last_use)
     }
 
-    /// Forgets that producer. Returns it, and the offset below which its batches are to be removed from the disk.
+    /// Forgets that producer. Returns it, and the offset below which its batches are to be removed
+    /// from the disk.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let (last, id, _) = self.find_idlest(high_watermark)?;
         self.by_last.remove(&last);
         self.held.remove(&id);
         self.incomplete = true;
-        // No further: the same write may hold a later batch of that producer, which begins anew.
+        // Stop at its last batch, because the same write may hold a later batch with which the
+        // producer starts over.
         Some((id, last + 1))
     }
 
@@ -181,7 +188,7 @@ impl Producers {
         Some((id, first.base_offset))
     }
 
-    /// Forgets batches at and above the log's new end.
+    /// Drops the tracked batches at and above the log's new end.
     pub(super) fn truncate(&mut self, to: Offset) {
         self.transactions.truncate(to);
         for (_, (id, last_use)) in self.by_last.split_off(&to) {
@@ -202,9 +209,10 @@ impl Producers {
 
     /// Judges a batch against what the log, which starts at `log_start`, holds of its producer.
     ///
-    /// A higher epoch begins anew, and ends the lower ones. An HTTP producer may begin with any sequence. A Kafka producer sends
-    /// several batches at once, so it must begin with 0, or its second batch could overtake a first one that was refused. The
-    /// exception is an unknown producer that the log may have forgotten.
+    /// A higher epoch begins anew, and ends the lower ones. An HTTP producer may begin with any
+    /// sequence. A Kafka producer sends several batches at once, so it must begin with 0, or its
+    /// second batch could overtake a first one that was refused. The exception is an unknown
+    /// producer that the log may have forgotten.
     pub(super) fn judge(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let begin = || match producer.is_kafka() && producer.first_sequence != 0 {
             true => Verdict::Refused(AppendError::OutOfOrder { expected: 0 }),
@@ -232,7 +240,8 @@ impl Producers {
             return Verdict::Refused(AppendError::ProducerFenced { epoch });
         }
         let next = last.next_sequence();
-        // How far a sequence is ahead of the next one that is expected; negative for those that were used.
+        // How far a sequence is ahead of the next one that is expected; negative for those that
+        // were used.
         let ahead = |sequence: u32| producer.ahead(sequence, next);
         let first = ahead(producer.first_sequence);
         let end = first + i64::from(count);
@@ -249,7 +258,7 @@ impl Producers {
         let mut within = same_epoch.filter_map(|batch| {
             let begins = ahead(batch.producer.first_sequence);
             let into = u64::try_from(first - begins).ok()?;
-            // Kafka producers repeat whole batches: a part of one holds other records.
+            // Kafka producers retry whole batches, so a partial overlap means different records.
             let is_repeat = !producer.is_kafka() || count == batch.count;
             (is_repeat && end <= begins + i64::from(batch.count)).then_some((batch, into))
         });
@@ -258,7 +267,8 @@ impl Producers {
                 base_offset: batch.base_offset + into,
                 timestamp_ms: batch.timestamp_ms,
             },
-            // Kafka clients take a duplicate for success, and older brokers would pass it on as one.
+            // Kafka clients take a duplicate for success, and older brokers would pass it on as
+            // one.
             None if producer.is_kafka() => {
                 Verdict::Refused(AppendError::OutOfOrder { expected: next })
             }
@@ -436,7 +446,7 @@ mod tests {
     fn a_cut_uncovers_what_was_known_before() {
         let mut producers = Producers::default();
         for sequence in 0..20 {
-            // Nothing above offset 3 is committed, so nothing above it may be forgotten.
+            // Nothing above offset 3 is committed, so no batch above it may be dropped.
             assert_eq!(
                 producers.enter(
                     &batch(producer(0, sequence), 1, sequence.into()),
@@ -497,7 +507,8 @@ mod tests {
             assert_eq!(enter(&mut producers, id, id), []);
         }
         assert_eq!(enter(&mut producers, many, 0), [], "nothing is committed");
-        // Up to the last batch that each had: whatever it appends in the same write is remembered.
+        // Eviction covers only up to each producer's last batch, so a batch that it appends in the
+        // same write stays tracked.
         let both = [(Uuid::from_u128(1), 1), (Uuid::from_u128(2), 2)];
         assert_eq!(enter(&mut producers, many + 1, 2), both);
     }

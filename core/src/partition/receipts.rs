@@ -1,8 +1,9 @@
 //! The idempotency keys that all replicas of a broker remember; see [`crate::dedup`].
 //!
-//! A replica enters receipts as it appends their batch, and removes them if the batch is truncated, so a new leader knows every
-//! committed key. Retention and compaction do not remove them. One index covers all partitions, because the same key with other
-//! records may go to another partition.
+//! A replica enters receipts as it appends their batch, and removes them if the batch is truncated,
+//! so a new leader knows every committed key. Retention and compaction do not remove them. One
+//! index covers all partitions, because the same key with other records may go to another
+//! partition.
 
 use super::{AppendError, Replicas};
 use crate::Mono;
@@ -13,25 +14,27 @@ use crate::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The memory that a receipt takes with its index entry, and that a row takes beside its receipts, bytes.
+/// The memory that a receipt takes with its index entry, and that a row takes beside its receipts,
+/// bytes.
 const RECEIPT_WEIGHT: usize = 128;
 const ROW_WEIGHT: usize = 384;
 /// How often expired rows are removed.
 const SWEEP_MS: u64 = 1_000;
 
-// Compaction can join any number of batches into one gap, which is then sent with all their receipts.
+// Compaction can join any number of batches into one gap, which is then sent with all their
+// receipts.
 const _: () = assert!(
     DEDUP_BYTES_MAX / RECEIPT_WEIGHT * codec::RECEIPT_BYTES + 4 * REPLICATE_ITEM_BYTES
         <= REPLICATE_BODY_BYTES_MAX,
     "all receipts of a broker must fit into one replication request"
 );
 
-/// What a broker reports about its idempotency keys. A request counts once for each of its pieces.
+/// A broker's statistics on idempotency keys. A request counts once for each of its pieces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
     /// Keys that are remembered.
     pub remembered: usize,
-    /// Keys that were evicted before their window ended, since the start.
+    /// Keys that were evicted before their window ended, since the process started.
     pub evicted: usize,
 }
 
@@ -65,7 +68,7 @@ struct Share {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     rows: BTreeMap<u64, Row>,
-    /// Key, piece, row, and the place in the row's list.
+    /// Each entry holds the key, the piece, the row id, and the index in the row's list.
     by_key: BTreeSet<(KeyHash, u32, u64, u32)>,
     by_offset: BTreeSet<(TopicPartition, Offset, u64)>,
     shares: BTreeMap<TopicId, Share>,
@@ -79,7 +82,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Enters a row that was found on disk.
+    /// Adds a row that was loaded from disk.
     pub(super) fn load(&mut self, now: Mono, partition: TopicPartition, stored: StoredReceipts) {
         let StoredReceipts { id, receipts } = stored;
         self.next_id = self.next_id.max(id + 1);
@@ -99,7 +102,7 @@ impl Table {
         self.evict(now);
     }
 
-    /// Enters the receipts of an appended batch, and returns the row to be written.
+    /// Adds the receipts of an appended batch, and returns the row to write.
     pub(super) fn enter(
         &mut self,
         now: Mono,
@@ -114,7 +117,8 @@ impl Table {
         stored
     }
 
-    /// Keeps the bound at the expense of the topic that takes the most memory, so that a busy topic evicts only its own keys.
+    /// Keeps the bound at the expense of the topic that takes the most memory, so that a busy topic
+    /// evicts only its own keys.
     fn evict(&mut self, now: Mono) {
         while self.bytes > DEDUP_BYTES_MAX
             && let Some((_, topic)) = self.by_size.last()
@@ -172,7 +176,7 @@ impl Table {
         }
     }
 
-    /// Removes the receipts of a replica's batches from an offset on.
+    /// Removes the receipts of a replica's batches at and above `to`.
     pub(super) fn truncate(&mut self, partition: TopicPartition, to: Offset) {
         for id in self.within(partition, to..Offset::MAX).collect::<Vec<_>>() {
             self.remove(id);
@@ -189,7 +193,8 @@ impl Table {
             .map(|(.., id)| *id)
     }
 
-    /// Returns a batch of the log as it is sent to a follower: with its receipts, and with what is left of their window.
+    /// Returns a batch of the log as it is sent to a follower: with its receipts, and with what is
+    /// left of their window.
     pub(super) fn attach(&self, now: Mono, partition: TopicPartition, batch: &Batch) -> Batch {
         let rows = self
             .within(partition, batch.base_offset()..batch.end_offset())
@@ -218,12 +223,13 @@ impl Table {
     }
 }
 
-/// Returns the receipt that a publisher's batch asks for.
+/// Returns the receipt that a publisher's batch requests.
 pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
     batch.receipts().first()?.list.first()
 }
 
-/// Returns the receipts of a placed batch that consists of these publishers' batches.
+/// Returns the receipts for `placed`, a batch with assigned offsets that was merged from the
+/// publishers' batches in `parts`.
 pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) -> Vec<Receipts> {
     let (mut lists, mut delta) = (BTreeMap::<_, Vec<_>>::new(), 0);
     for part in parts {
@@ -247,8 +253,8 @@ pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) 
 }
 
 impl Replicas {
-    /// Returns what a key was used for in any partition for which this broker is in sync. Other replicas may hold records that
-    /// will be truncated.
+    /// Returns what a key was used for in any partition for which this broker is in sync. Other
+    /// replicas may hold records that will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
         let is_in_sync = |row: &Row| {
             self.entry(row.partition)
@@ -268,7 +274,8 @@ impl Replicas {
         }
     }
 
-    /// Returns the offset and timestamp of a piece that the log already holds; `None` for one that is to be appended.
+    /// Returns the offset and timestamp of a piece that the log already holds; `None` for one that
+    /// is to be appended.
     ///
     /// # Errors
     /// If its key was used for another request, or for one that was divided in another way.

@@ -1,4 +1,4 @@
-//! One replica: its log and what it does at present.
+//! One replica: its log and its current role.
 
 use super::leader::Leading;
 use super::log::Log;
@@ -12,22 +12,23 @@ use crate::rules::{Rules, Weakening};
 pub(super) struct Replica {
     pub(super) log: Log,
     pub(super) part: Duty,
-    /// A broken invariant was reported in this leader epoch.
+    /// Whether an invariant violation was already reported in this leader epoch.
     pub(super) alarmed: bool,
     pub(super) completeness: Completeness,
 }
 
-/// Whether a log is known to hold all committed records that earlier processes of this broker acknowledged (R7).
+/// Whether a log is known to hold all committed records that earlier processes of this broker
+/// acknowledged (R7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Completeness {
     #[default]
     Unknown,
-    /// It does once it matches the current leader's log up to here.
+    /// The log is complete once it matches the current leader's log up to this offset.
     OnceMatched(Offset),
     Complete,
 }
 
-/// What a replica does at present.
+/// The current role of a replica.
 #[derive(Debug, Default)]
 pub(super) enum Duty {
     #[default]
@@ -74,7 +75,7 @@ impl Replica {
         }
     }
 
-    /// Returns the log together with the leader's state.
+    /// Returns the log together with the leader's state, if this replica is the leader.
     pub(super) fn led(&mut self) -> Option<(&mut Log, &mut Leading)> {
         match &mut self.part {
             Duty::Leader(leading) => Some((&mut self.log, leading)),

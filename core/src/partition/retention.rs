@@ -1,4 +1,5 @@
-//! Retention: where a log starts is the leader's word, and never above what is committed (T1).
+//! Retention. The leader decides where a log starts, and the start is never above the high
+//! watermark (T1).
 
 use super::Replicas;
 use super::replica::Replica;
@@ -6,7 +7,8 @@ use crate::ids::{LeaderEpoch, Offset, TopicPartition};
 use crate::rules::Weakening;
 
 impl Replicas {
-    /// Moves the start of a log that is led in this term, and tells the followers.
+    /// Advances the log start, if this broker leads the partition in `epoch`, and notifies the
+    /// followers.
     pub(super) fn trim(&mut self, partition: TopicPartition, epoch: LeaderEpoch, to: Offset) {
         let unbounded = self.rules.without(Weakening::TrimUncommitted);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);

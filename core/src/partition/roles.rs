@@ -1,4 +1,5 @@
-//! Obeying images: who leads, who follows, what is kept and what may be deleted.
+//! Applies images to the replicas: which of them lead or follow, and which data is kept or may be
+//! deleted.
 
 use super::leader::{self, Leading, Progress};
 use super::replica::{Completeness, Duty, Replica};
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Replicas {
-    /// Obeys a committed image, if it is about this process.
+    /// Applies a committed image, if it registers this process.
     pub(super) fn obey(&mut self, image: Arc<Image>) {
         if self
             .image
@@ -24,8 +25,8 @@ impl Replicas {
             .get(&self.config.me)
             .filter(|entry| entry.run_id == self.config.run_id);
         let Some(mine) = mine.map(|entry| entry.broker_epoch) else {
-            // Before registration there is nothing to do yet; afterwards a newer process has this id, and this one may
-            // not serve any more.
+            // Before registration there is nothing to do yet; afterwards a newer process has this
+            // id, and this one may not serve any more.
             if self.registered.take().is_some() {
                 let all: Vec<_> = self.replicas.keys().copied().collect();
                 all.into_iter()
@@ -37,7 +38,8 @@ impl Replicas {
         let first = self.registered.replace(mine).is_none();
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !first);
-        // A replica that is missing at the start may have been lost. One that is placed here later is new.
+        // A replica that is missing at the start may have been lost. One that is placed here later
+        // is new.
         let completeness = if first {
             Completeness::Unknown
         } else {
@@ -116,7 +118,8 @@ impl Replicas {
         }
     }
 
-    /// Begins the term whose epoch was adopted last. R4: only ever with a leader epoch above all that were known before.
+    /// Begins the term whose epoch was adopted last. R4: only ever with a leader epoch above all
+    /// that were known before.
     pub(super) fn lead(&mut self, partition: TopicPartition, image: &Image) {
         let (Some(topic), Some(entry)) = (
             image.topics.get(&partition.topic),
@@ -135,7 +138,7 @@ impl Replicas {
         self.learn(partition, entry, min_isr, image);
     }
 
-    /// Learns a partition's state in an image that leaves the term as it is.
+    /// Updates the leader's state from an image that does not change the leader epoch.
     fn learn(
         &mut self,
         partition: TopicPartition,
@@ -164,7 +167,8 @@ impl Replicas {
             let found = leader::registration(image, id);
             let known = leading.followers.get_mut(&id);
             match known {
-                // Another process, perhaps with another volume: nothing is known of its log.
+                // Keep the progress only for the same registration. A new process may have a
+                // different volume, so nothing is known about its log.
                 Some(progress) if progress.registration == found.map(|found| found.0) => {
                     let state = found.map(|found| found.1);
                     progress.fenced = state.is_none_or(|state| state == BrokerState::Fenced);
@@ -185,7 +189,7 @@ impl Replicas {
         self.seen.insert(partition);
     }
 
-    /// Looks at all led partitions again because brokers changed state or registration.
+    /// Updates all led partitions after brokers have changed their state or registration.
     fn obey_brokers(&mut self, image: &Image) {
         let led: Vec<_> = self
             .replicas
@@ -210,7 +214,8 @@ impl Replicas {
         }
     }
 
-    /// T1: only a tombstone licenses deletion; data of a topic that is merely missing is kept, out of use.
+    /// T1: only a tombstone licenses deletion; data of a topic that is merely missing is kept, out
+    /// of use.
     fn forget_unknown_topics(&mut self, before: Option<&Image>, image: &Image) {
         let missing = |id: &TopicId| !image.topics.contains_key(id);
         let suspects: BTreeSet<TopicId> = match before {
@@ -269,8 +274,8 @@ impl Replicas {
         }
     }
 
-    /// Changes what a replica does. Of a leader's publishers, those whose records are in the log can't be told whether
-    /// they are kept; those whose records are not were definitely refused.
+    /// Changes what a replica does. Of a leader's publishers, those whose records are in the log
+    /// can't be told whether they are kept; those whose records are not were definitely refused.
     pub(super) fn set_part(
         &mut self,
         partition: TopicPartition,
@@ -312,7 +317,7 @@ impl Replicas {
         }
     }
 
-    /// Adopts a leader epoch: from now on items of older leaders are refused.
+    /// Adopts a leader epoch. From now on, items from older leaders are rejected.
     pub(super) fn adopt(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
@@ -335,7 +340,7 @@ impl Replicas {
     }
 }
 
-/// Returns every broker that holds or is to hold the partition.
+/// Returns every broker that holds a replica of the partition, or is being added as one.
 pub(super) fn placed(entry: &PartitionEntry) -> BTreeSet<BrokerId> {
     entry
         .replicas

@@ -1,17 +1,19 @@
-//! When a leader starts its next commit. A commit costs every replica about the same for few records as for many, and all
-//! partitions share the disk and the links. So records of all partitions wait while one commit is in flight, and then briefly
-//! for the publishers that it acknowledged. Otherwise two halves of the publishers would take turns.
+//! When a leader starts its next commit. A commit costs every replica about the same for few
+//! records as for many, and all partitions share the disk and the links. So records of all
+//! partitions wait while one commit is in flight, and then briefly for the publishers that it
+//! acknowledged. Otherwise two halves of the publishers would take turns.
 
 use crate::Mono;
 use crate::limits::GATHER_BYTES_MAX;
 
-/// How long records wait for a commit of other partitions, whose followers may be slower than theirs.
+/// How long records wait for a commit of other partitions, whose followers may be slower than
+/// theirs.
 pub(super) const IN_FLIGHT_MS: u64 = 10;
-/// Records wait for publishers that were just acknowledged for twice as long as that commit took, within these bounds: a busy
-/// machine slows both down.
+/// Records wait for publishers that were just acknowledged for twice as long as that commit took,
+/// within these bounds: a busy machine slows both down.
 pub(super) const RETURN_MS_MIN: u64 = 2;
 pub(super) const RETURN_MS_MAX: u64 = 8;
-/// Most commits in a row after which no publisher is waited for.
+/// The maximum number of consecutive commits after which the leader does not wait for publishers.
 const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,13 +33,14 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     phase: Phase,
-    /// Bytes that have arrived since records were last let through.
+    /// The bytes that have arrived since the last round started.
     bytes: usize,
-    /// Whether some of them must not wait.
+    /// Whether some of the waiting records must not be delayed.
     is_urgent: bool,
-    /// Whether the shell may have more appends at hand.
+    /// Whether the shell may have more appends in its inbox.
     is_unflushed: bool,
-    /// Commits after which no publisher is waited for, because most did not return last time.
+    /// The number of upcoming commits after which the leader does not wait for publishers, because
+    /// too few published again last time.
     skip: u32,
     skipped_last: u32,
     /// When the last commit started.
@@ -58,7 +61,7 @@ impl Rounds {
         self.is_unflushed = false;
     }
 
-    /// Notes a commit whose publishers wait for followers.
+    /// Records the start of a commit whose publishers wait for followers.
     pub(super) fn started(&mut self, now: Mono) {
         (self.phase, self.started) = (
             Phase::InFlight {
@@ -68,7 +71,8 @@ impl Rounds {
         );
     }
 
-    /// Returns whether waiting records may be appended now. To be called once in each step, with the publishers that it acknowledged.
+    /// Returns whether waiting records may be appended now. To be called once in each step, with
+    /// the publishers that it acknowledged.
     pub(super) fn is_open(&mut self, now: Mono, acknowledged: usize) -> bool {
         self.await_publishers(now, acknowledged);
         match self.phase {
@@ -85,7 +89,8 @@ impl Rounds {
                     return false;
                 }
                 let longer = (2 * self.skipped_last + 1).min(SKIPPED_MAX);
-                // Publishers at a fixed rate bring two thirds as many records in this time, and gain nothing by waiting.
+                // Publishers at a fixed rate bring two thirds as many records in this time, and
+                // gain nothing by waiting.
                 self.skipped_last = if 4 * returned >= 3 * acknowledged {
                     0
                 } else {

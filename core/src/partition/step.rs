@@ -1,4 +1,4 @@
-//! The inputs and actions of one step of the replicas.
+//! The inputs and actions of the replicas' state machine.
 
 use super::{Acks, AppendError, Appended, ReplicaView, ReplicaWrite, RequestId, WriteId};
 use crate::control::Ticket;
@@ -10,199 +10,186 @@ use crate::record::Batch;
 use crate::wire::internal::{AlterIsr, ReplicateReply, ReplicateRequest};
 use std::sync::Arc;
 
-/// What happens to the replicas.
+/// An input to the replicas' state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A newer committed image is to be obeyed.
+    /// A newer committed image to apply.
     Image(Arc<Image>),
-    /// A publisher's records. Kept until [`Input::Flush`], then merged with others of the partition into one batch, unless
-    /// they are an idempotent producer's: those are appended alone, or not at all if the log holds them.
+    /// A publisher's records. Kept until [`Input::Flush`], then merged with others of the partition
+    /// into one batch, unless they are an idempotent producer's: those are appended alone, or not
+    /// at all if the log holds them.
     Append {
-        /// For [`Action::Acked`].
+        /// Identifies the append in [`Action::Acked`].
         ticket: Ticket,
-        /// Where to.
         partition: TopicPartition,
-        /// The records; offsets and epoch not yet set.
+        /// The records. Their offsets and leader epoch are not set yet.
         batch: Batch,
-        /// When to answer.
+        /// When to acknowledge the append.
         acks: Acks,
-        /// Refuse unless the log ends here (or holds an idempotent producer's records already).
+        /// If set, the append is rejected unless the log ends at this offset, or already holds
+        /// these records of an idempotent producer.
         expected_offset: Option<Offset>,
     },
-    /// A batch from a backup. As [`Input::Append`] with `acks=all`, but it keeps its offsets and timestamps, and is refused unless
-    /// the log ends at its base offset.
+    /// A batch from a backup. As [`Input::Append`] with `acks=all`, but it keeps its offsets and
+    /// timestamps, and is refused unless the log ends at its base offset.
     Restore {
-        /// For [`Action::Acked`].
+        /// Identifies the append in [`Action::Acked`].
         ticket: Ticket,
-        /// Where to.
         partition: TopicPartition,
-        /// The records.
         batch: Batch,
     },
-    /// The inbox is drained: place, write and push what was appended. Records may keep gathering while an earlier commit is in
-    /// flight.
+    /// The inbox is drained: place, write and push what was appended. Records may keep gathering
+    /// while an earlier commit is in flight.
     Flush {
-        /// Wall clock, ms since 1970, for the records' timestamps.
+        /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
     /// An [`Action::Write`] is synced. Writes complete in order.
     Written {
-        /// Which.
         id: WriteId,
     },
-    /// A leader's request arrived. Always answered by one [`Action::Answer`].
+    /// A replication request from a leader. It always gets exactly one [`Action::Answer`].
     Request {
-        /// For the answer.
+        /// Matches the response to this request.
         id: RequestId,
-        /// The sender, authenticated.
+        /// The authenticated sender.
         from: BrokerId,
-        /// The request.
         request: ReplicateRequest,
     },
     /// The outcome of an [`Action::Push`].
     Reply {
         /// The follower's broker.
         from: BrokerId,
-        /// Its answer; `None` if none came (refused, cut, timed out).
+        /// The response, or `None` if there was none because the request was refused, was
+        /// disconnected or timed out.
         reply: Option<ReplicateReply>,
     },
-    /// The answer to [`Action::Load`].
+    /// The result of an [`Action::Load`].
     Loaded {
-        /// As asked for.
+        /// The partition from the action.
         to: BrokerId,
-        /// As asked for.
+        /// The start offset from the action.
         partition: TopicPartition,
-        /// As asked for.
+        /// The follower from the action.
         from: Offset,
-        /// Whole batches, contiguous, the first of which contains `from`; empty if the log could not be read.
+        /// Whole batches, contiguous, the first of which contains `from`; empty if the log could
+        /// not be read.
         batches: Vec<Batch>,
     },
-    /// Retention or a request deletes the records below an offset: the log is to start there, or at the high watermark if that is
-    /// lower. Done by the leader only; followers do as it does. [`ReplicaView::low_watermark`] shows when it is durable.
+    /// Retention or a request deletes the records below an offset: the log is to start there, or at
+    /// the high watermark if that is lower. Done by the leader only; followers do as it does.
+    /// [`ReplicaView::low_watermark`] shows when it is durable.
     Trim {
-        /// Which partition.
         partition: TopicPartition,
-        /// The term in which the offset was found.
+        /// The leader epoch in which the offset was determined.
         leader_epoch: LeaderEpoch,
-        /// It may lie inside a batch, which then stays on disk.
+        /// The new log start. It may lie inside a batch, which then stays on disk.
         to: Offset,
     },
-    /// Does this broker still lead, in this term? Answered by one [`Action::Confirmed`]: at once if it knows that it does
-    /// not, else when every in-sync replica has taken a request sent after this input, or leadership ends. Whoever wants
-    /// to wait for a shorter time stops listening.
+    /// Does this broker still lead, in this term? Answered by one [`Action::Confirmed`]: at once if
+    /// it knows that it does not, else when every in-sync replica has taken a request sent after
+    /// this input, or leadership ends. Whoever wants to wait for a shorter time stops listening.
     Confirm {
-        /// For the answer.
+        /// Matches the result to this input.
         ticket: Ticket,
-        /// Which partition.
         partition: TopicPartition,
-        /// In which term.
         leader_epoch: LeaderEpoch,
     },
-    /// Whether this broker's storage takes writes. Without them publishers and followers' appends are refused.
+    /// Whether this broker's storage takes writes. Without them publishers and followers' appends
+    /// are refused.
     Storage {
-        /// It does.
         healthy: bool,
     },
-    /// Whether the groups' topic still takes writes while the storage is full for all others.
+    /// Reports whether the groups' topic still accepts writes while the storage is full for all
+    /// other topics.
     Reserve {
-        /// It does.
         available: bool,
     },
-    /// Another broker compares logs with this one.
+    /// A log comparison message from another broker.
     Compare {
-        /// The sender, authenticated.
+        /// The authenticated sender.
         from: BrokerId,
-        /// The message.
         message: Compare,
     },
     /// The health monitor's conclusions changed.
     Health(Assessment),
-    /// Time passed.
+    /// A timer tick.
     Tick,
 }
 
 /// What the shell must do, in order.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Write in one transaction, sync, then give [`Input::Written`]. Later writes may be issued before.
-    /// If it fails for good, the process stops.
+    /// Write in one transaction, sync, then give [`Input::Written`]. Later writes may be issued
+    /// before. If it fails for good, the process stops.
     Write {
-        /// For the completion.
+        /// Identifies the write in its completion.
         id: WriteId,
-        /// One entry a partition.
+        /// One entry per partition.
         writes: Vec<ReplicaWrite>,
     },
-    /// Send to the follower's broker; one is outstanding for each broker at a time.
+    /// Send a replication request to a follower's broker. At most one is in flight for each broker.
     Push {
-        /// Whom to.
         to: BrokerId,
-        /// What.
         request: ReplicateRequest,
     },
-    /// Read batches of the own log for a follower that is behind the memory tail.
+    /// Read batches from the local log for a follower that is behind the in-memory tail.
     Load {
-        /// For whom.
+        /// The follower that needs the batches.
         to: BrokerId,
-        /// Which partition.
         partition: TopicPartition,
-        /// Start with the batch that contains this offset; it is below the synced log end.
+        /// Start with the batch that contains this offset, which is below the synced log end.
         from: Offset,
-        /// Stop before this many bytes, but after one batch at least.
+        /// The size limit of the read. At least one batch is always read.
         bytes_max: usize,
     },
-    /// The answer to a leader's request.
+    /// Send the response to a leader's request.
     Answer {
-        /// Which request.
         id: RequestId,
-        /// The answer.
         reply: ReplicateReply,
     },
     /// The outcome of an [`Input::Append`].
     Acked {
-        /// As given.
+        /// The ticket of the input.
         ticket: Ticket,
-        /// Where the records are, or why they are not.
+        /// Where the records were stored, or the error.
         result: Result<Appended, AppendError>,
     },
-    /// The answer to an [`Input::Confirm`].
+    /// The result of an [`Input::Confirm`].
     Confirmed {
-        /// As given.
+        /// The ticket of the append.
         ticket: Ticket,
-        /// When the question came, nobody had succeeded this leader.
+        /// Whether this broker was still the leader when the input arrived.
         leads: bool,
     },
-    /// What readers may see of a replica changed.
+    /// The visible state of a replica has changed.
     Visible {
-        /// Which.
         partition: TopicPartition,
-        /// Everything about it; `None`: no longer here.
+        /// The new state, or `None` if the replica is no longer on this broker.
         view: Option<ReplicaView>,
     },
-    /// To the controller.
+    /// Send an ISR change request to the controller.
     AlterIsr(AlterIsr),
-    /// Send; loss is fine.
+    /// Send a notice. It may be lost without harm.
     Notify {
-        /// To whom, possibly this broker.
+        /// The receiver, which may be this broker.
         to: BrokerId,
-        /// What.
         notice: Notice,
     },
-    /// An in-sync follower lacks committed records that it had synced. They are being copied to it again.
+    /// An in-sync follower lacks committed records that it had synced. They are being copied to it
+    /// again.
     RecordsLost {
-        /// Whose disk has lost them.
+        /// The broker whose disk has lost the records.
         broker: BrokerId,
-        /// Which partition.
         partition: TopicPartition,
-        /// At least these.
+        /// The lost offsets. More may be lost.
         offsets: std::ops::Range<Offset>,
     },
-    /// A broken invariant that loses no data by going on: count it, log it, show it.
+    /// An invariant is violated, but continuing loses no data. Count it, log it and report it.
     Alarm {
-        /// Which invariant.
         id: crate::invariants::Invariant,
-        /// Which replica.
         partition: TopicPartition,
-        /// What was seen.
+        /// A description of the violation.
         detail: String,
     },
 }

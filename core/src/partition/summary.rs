@@ -1,31 +1,35 @@
 //! Which of two logs holds all committed records, given that at least one of them is intact (R7).
 //!
-//! If one log is a prefix of the other, the longer one does. If they differ at an offset, the record that the newer leader had
-//! wins, because every leader has all committed records. The epoch in which a record was written does not show that: a later
-//! leader may have committed an older record, and damage may have undone the truncation that this caused.
+//! If one log is a prefix of the other, the longer one does. If they differ at an offset, the
+//! record that the newer leader had wins, because every leader has all committed records. The epoch
+//! in which a record was written does not show that: a later leader may have committed an older
+//! record, and damage may have undone the truncation that this caused.
 
 use crate::ids::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-/// The newest leader whose log a replica is known to match. It decides between two logs that differ.
+/// The newest leader whose log a replica is known to match. It decides between two logs that
+/// differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     /// That leader's epoch; 0 if there is none.
     pub epoch: LeaderEpoch,
-    /// The logs match below this offset. `None`: the whole log matches, also as it grows.
+    /// The logs match below this offset. `None` means that the whole log matches, including later
+    /// appends.
     pub end: Option<Offset>,
 }
 
-/// What another replica must know of a log to compare it with its own.
+/// The data that another replica needs to compare a log with its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSummary {
     pub(super) start: Offset,
     pub(super) high_watermark: Offset,
     pub(super) end: Offset,
-    /// Where each epoch starts, from that of the last record below the high watermark on.
+    /// The start offset of each epoch, beginning with the epoch of the last record below the high
+    /// watermark.
     pub(super) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(super) verified: Verified,
-    /// The log has been checked since its process started.
+    /// Whether the log has been verified as complete since its process started.
     pub(super) is_complete: bool,
 }
 
@@ -36,7 +40,8 @@ impl LogSummary {
         self.rank(common_end) > other.rank(common_end)
     }
 
-    /// Returns an offset below which both logs hold the same records. It is exact unless it is below a high watermark.
+    /// Returns an offset below which both logs hold the same records. It is exact unless it is
+    /// below a high watermark.
     pub(super) fn common_end(&self, other: &Self) -> Offset {
         let shared_epochs = self
             .epochs
@@ -50,7 +55,8 @@ impl LogSummary {
         shared_epochs.fold(committed.max(unknown), Offset::max)
     }
 
-    /// Ranks the records from `offset` on: first by whether any is known to be committed, then by the newest leader that had them.
+    /// Ranks the records from `offset` on: first by whether any is known to be committed, then by
+    /// the newest leader that had them.
     fn rank(&self, offset: Offset) -> Option<(bool, LeaderEpoch)> {
         let mut newest = self
             .epochs
@@ -75,7 +81,8 @@ impl LogSummary {
         )
     }
 
-    /// A log that has started over knows no epoch below its start. Those records are deleted, so any log counts as equal there.
+    /// A log that has started over knows no epoch below its start. Those records are deleted, so
+    /// any log counts as equal there.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

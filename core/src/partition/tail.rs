@@ -1,11 +1,12 @@
-//! The newest batches of a led partition, kept in memory so that followers that keep up never cost a read.
+//! The newest batches of a led partition, kept in memory so that followers that keep up never cost
+//! a read.
 
 use crate::ids::Offset;
 use crate::limits::TAIL_BYTES_MAX;
 use crate::record::Batch;
 use std::collections::VecDeque;
 
-/// Contiguous batches up to the log end; empty when nobody needs them.
+/// Contiguous batches up to the log end. Empty when no follower needs them.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     batches: VecDeque<Batch>,
@@ -13,7 +14,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Adds the newest batch. Past the bound the oldest go; one batch larger than the bound is kept until the next.
+    /// Adds the newest batch. Past the bound the oldest go; one batch larger than the bound is kept
+    /// until the next.
     pub(super) fn push(&mut self, batch: Batch) {
         self.bytes += batch.bytes().len();
         self.batches.push_back(batch);
@@ -22,7 +24,7 @@ impl Tail {
         }
     }
 
-    /// Drops batches that end at or below `offset`: every follower has them.
+    /// Drops the batches that end at or below `offset`, which every follower has.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         while self
             .batches
@@ -48,7 +50,8 @@ impl Tail {
         }
     }
 
-    /// Returns the batches from the one that contains `offset` on; `None` if that one is not in memory.
+    /// Returns the batches from the one that contains `offset` on; `None` if that one is not in
+    /// memory.
     pub(super) fn from(&self, offset: Offset) -> Option<impl Iterator<Item = &Batch>> {
         let skipped = self
             .batches

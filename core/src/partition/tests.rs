@@ -1,5 +1,5 @@
-//! The machines of a small cluster against each other: the scenarios of `tests/README.md` that concern replication,
-//! and random interleavings.
+//! The machines of a small cluster against each other: the scenarios of `tests/README.md` that
+//! concern replication, and random interleavings.
 #![allow(clippy::unwrap_used)]
 
 mod catch_up;

@@ -1,22 +1,25 @@
 //! The pace at which followers outside the ISR catch up while clients publish.
 //!
-//! Catching up competes with publishes for the link, the disks and the processors, so the link pauses it in proportion to the
-//! time that it took. That needs no configured rate, and adapts to the hardware. Bytes that are published to the lagging
-//! partitions meanwhile cause no pause. The backlog therefore shrinks at any publish rate at which it would shrink without the
-//! throttle, and at least a fifth as fast.
+//! Catching up competes with publishes for the link, the disks and the processors, so the link
+//! pauses it in proportion to the time that it took. That needs no configured rate, and adapts to
+//! the hardware. Bytes that are published to the lagging partitions meanwhile cause no pause. The
+//! backlog therefore shrinks at any publish rate at which it would shrink without the throttle, and
+//! at least a fifth as fast.
 
 use crate::Mono;
 use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX};
 
 /// A pause is this many times as long as the transfer before it.
 const PAUSE_FACTOR: usize = 4;
-/// The longest pause: a transfer may have been slow because of an outage.
+/// The maximum pause. It is needed because a transfer may have been slow due to an outage.
 const PAUSE_MS_MAX: u64 = 1_000;
 /// Clients count as publishing for this long after an append.
 const PUBLISHING_MS: u64 = 100;
-/// Bytes of each request that cause no pause: they delay others no more than a publish does.
+/// The bytes of each request that cause no pause, because they delay other traffic no more than a
+/// publish does.
 const FREE_BYTES: usize = 64 << 10;
-/// The most that can be published during one transfer and its pause, at a rate that a follower can sustain.
+/// The most that can be published during one transfer and its pause, at a rate that a follower can
+/// sustain.
 const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 
 /// The throttle of one link.
@@ -24,7 +27,7 @@ const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 pub(super) struct Throttle {
     /// Bytes that were published to lagging partitions, and may be sent without a pause.
     credit: usize,
-    /// Start of the transfer time that no pause has paid for yet.
+    /// The start of the transfer time that no pause has accounted for yet.
     busy_since: Mono,
     resume_at: Mono,
 }
@@ -34,17 +37,19 @@ impl Throttle {
         now < self.resume_at
     }
 
-    /// Notes bytes that were published to a partition in which the follower is catching up.
+    /// Adds credit for bytes that were published to a partition in which the follower is catching
+    /// up.
     pub(super) fn earn(&mut self, bytes: usize) {
         self.credit = (self.credit + bytes).min(CREDIT_BYTES_MAX);
     }
 
-    /// Notes that a read starts while no other is in progress.
+    /// Records that a disk read starts while no other is in progress.
     pub(super) fn begin(&mut self, now: Mono) {
         self.busy_since = now;
     }
 
-    /// Notes that the follower has responded to `bytes` of catch-up. Returns the end of the pause, if one is due.
+    /// Notes that the follower has responded to `bytes` of catch-up. Returns the end of the pause,
+    /// if one is due.
     pub(super) fn charge(
         &mut self,
         bytes: usize,
@@ -59,7 +64,7 @@ impl Throttle {
             return None;
         }
         let percent = u64::try_from(100 * PAUSE_FACTOR * excess / bytes).expect("at most 400");
-        // The clock counts whole milliseconds, and no transfer is free.
+        // The clock counts whole milliseconds, so charge at least one for every transfer.
         let pause = ((now - began).max(1) * percent).div_ceil(100);
         self.resume_at = (self.resume_at.max(now) + pause).min(now + PAUSE_MS_MAX);
         Some(self.resume_at)

@@ -1,27 +1,28 @@
-//! Deadlines of the machine: sorted, and none for an idle partition.
+//! The state machine's timers, sorted by deadline. An idle partition has none.
 
 use crate::Mono;
 use crate::ids::{BrokerId, TopicPartition};
 use std::collections::BTreeSet;
 
-/// What falls due. Entries are never removed early: the owner keeps the time that counts, and ignores other firings.
+/// What falls due. Entries are never removed early: the owner keeps the time that counts, and
+/// ignores other firings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// Idle links are to carry a request.
+    /// Send a request over each idle link.
     KeepAlive,
-    /// The image should by now show the newer leader that a follower reported.
+    /// Check whether the image shows the newer leader that a follower reported.
     Replaced,
-    /// A follower that could not take an item is to be asked again.
+    /// Resend an item that a follower could not accept.
     Retry(BrokerId, TopicPartition),
     /// A link's backoff, or a pause of its throttle, ends.
     Link(BrokerId),
-    /// Followers that are behind are to be judged.
+    /// Check whether lagging followers must leave the ISR.
     Lag,
-    /// A wish for other in-sync replicas is to be repeated.
+    /// Resend a pending ISR change request.
     Ask(TopicPartition),
-    /// Open comparisons of logs are to be reviewed.
+    /// Review the open log comparisons.
     Compare,
-    /// High watermarks that moved are to be written.
+    /// Persist the high watermarks that have moved.
     Persist,
 }
 
@@ -39,7 +40,7 @@ impl Timers {
         self.entries.first().map(|(at, _)| *at)
     }
 
-    /// Takes one timer that is due, with its time.
+    /// Removes and returns one expired timer, with its deadline.
     pub(super) fn due(&mut self, now: Mono) -> Option<(Mono, Timer)> {
         if self.first()? > now {
             return None;

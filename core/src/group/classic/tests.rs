@@ -29,7 +29,8 @@ fn join_request(name: &str, owned: &[u32]) -> Request {
     }
 }
 
-/// One broker's members, and a coordinator whose appends are committed at once. The topic has two partitions.
+/// One broker's members, and a coordinator whose appends are committed at once. The topic has two
+/// partitions.
 #[derive(Default)]
 struct World {
     members: Members,

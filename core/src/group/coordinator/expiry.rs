@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The feature level from which idle times are stored. An older coordinator would not reset them.
 pub const EXPIRY_LEVEL: u16 = 8;
-/// Idle times grow in steps of an eighth of the limit, and at least this often. A failover loses the current step.
+/// Idle times grow in steps of an eighth of the limit, and at least this often. A failover loses
+/// the current step.
 const STEP_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug, Default)]

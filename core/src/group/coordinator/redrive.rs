@@ -40,7 +40,8 @@ impl Ledgers {
         ids.into_iter().map(|id| self.change(id, None)).collect()
     }
 
-    /// Deletes the ledgers of deleted dead-letter topics, and drops the intents that publish to deleted topics.
+    /// Deletes the ledgers of deleted dead-letter topics, and drops the intents that publish to
+    /// deleted topics.
     pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>) -> Vec<Record> {
         let mut records = self.forget(|id| deleted.contains(&id.dead_letter_topic));
         let is_stranded = |ledger: &Ledger| {

@@ -40,7 +40,8 @@ pub(super) struct Work {
     takers: usize,
     /// Whether the queues held too many records in memory at the last check.
     full: bool,
-    /// The last delivery number. All queues share it, so that it outlives each of them and no receipt repeats.
+    /// The last delivery number. All queues share it, so that it outlives each of them and no
+    /// receipt repeats.
     deliveries: u64,
     /// The number of scan restarts across all topics, used to number the scans.
     scans: u64,

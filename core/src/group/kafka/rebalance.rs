@@ -115,7 +115,8 @@ impl Group {
         self.is_empty() && self.logged.is_none()
     }
 
-    /// Gives every member a fresh session, and repeats a rebalance that the previous coordinator had not finished.
+    /// Gives every member a fresh session, and repeats a rebalance that the previous coordinator
+    /// had not finished.
     pub(in crate::group) fn begin(&mut self, now: Mono) {
         for member in self.members.values_mut() {
             member.expires = now + member.session_ms;

@@ -86,7 +86,8 @@ impl Queue {
         self.begun = true;
     }
 
-    /// Counts the records in these ranges that are neither finished nor open, so that a repeated scan counts nothing twice.
+    /// Counts the records in these ranges that are neither finished nor open, so that a repeated
+    /// scan counts nothing twice.
     fn count_new(&self, ranges: &[(Offset, Offset)]) -> u64 {
         let count = |(from, end): &(Offset, Offset)| {
             let (from, end) = (self.floor.max(*from), self.floor.max(*end).max(*from));
@@ -135,7 +136,8 @@ impl Queue {
         self.open.values_mut().for_each(|open| open.key = None);
     }
 
-    /// Returns the next failed record that holds back a newer one of its key, if it is time to check that it still exists.
+    /// Returns the next failed record that holds back a newer one of its key, if it is time to
+    /// check that it still exists.
     pub(in crate::group) fn next_probe(&mut self, now: Mono) -> Option<Offset> {
         let (due, from) = self.probe;
         if now < due {

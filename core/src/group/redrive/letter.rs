@@ -14,7 +14,8 @@ use crate::record::{
 };
 use serde_json::{Map, Value};
 
-/// The headers that a broker adds to a dead letter. They do not count toward a topic's record limit.
+/// The headers that a broker adds to a dead letter. They do not count toward a topic's record
+/// limit.
 const ADDED_HEADERS: [&str; 9] = [
     GROUP_HEADER,
     TOPIC_HEADER,

@@ -19,7 +19,8 @@ impl Marks {
         &self.0
     }
 
-    /// Returns whether the ranges ascend, do not touch, and count no more dead letters than they have offsets.
+    /// Returns whether the ranges ascend, do not touch, and count no more dead letters than they
+    /// have offsets.
     pub fn is_valid(&self) -> bool {
         self.0
             .iter()
@@ -63,7 +64,8 @@ impl Marks {
         &self.0[self.0.partition_point(|(_, end, _)| *end <= offset)..]
     }
 
-    /// Returns the marks with these ranges added. Their counts must not include dead letters that are marked already.
+    /// Returns the marks with these ranges added. Their counts must not include dead letters that
+    /// are marked already.
     #[must_use]
     pub fn with(&self, spans: &[Span]) -> Self {
         let mut all: Vec<Span> = self

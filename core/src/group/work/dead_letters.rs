@@ -9,7 +9,8 @@ use crate::ids::{GroupId, TopicName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The feature level from which a group may receive all dead letters: an older coordinator would drop the setting.
+/// The feature level from which a group may receive all dead letters: an older coordinator would
+/// drop the setting.
 pub const ALL_DEAD_LETTERS_LEVEL: u16 = 8;
 /// The header that names the group in which the job failed.
 pub const GROUP_HEADER: &str = "dead-letter-group";

@@ -3,7 +3,8 @@
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which jobs can be listed and retried, and a group can be paused, limited or given a backoff.
+/// The feature level from which jobs can be listed and retried, and a group can be paused, limited
+/// or given a backoff.
 pub const JOB_CONTROL_LEVEL: u16 = 8;
 
 /// What an open job is doing.

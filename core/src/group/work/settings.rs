@@ -27,7 +27,8 @@ pub struct Settings {
     pub ordered: bool,
     /// Whether the group was configured to start with new records.
     pub from_end: bool,
-    /// Only records that match all of these conditions are delivered. The others count as acknowledged.
+    /// Only records that match all of these conditions are delivered. The others count as
+    /// acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filter: Vec<Condition>,
     /// Whose dead letters the group receives.

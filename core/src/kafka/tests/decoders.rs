@@ -7,8 +7,8 @@ use super::super::{Api, Head, admin, cluster, groups, requests, transactions};
 use proptest::prelude::*;
 use std::fmt::Debug;
 
-/// Returns the fields of a request. `field:3-5` exists in versions 3 to 5. `[ … ]` is an array of structures, `names`, `indices`
-/// and `numbers` are arrays of strings, `i32` and `i64`.
+/// Returns the fields of a request. `field:3-5` exists in versions 3 to 5. `[ … ]` is an array of
+/// structures, `names`, `indices` and `numbers` are arrays of strings, `i32` and `i64`.
 fn layout(api: Api) -> &'static str {
     match api {
         Api::Produce => "name i16 i32 [ name [ i32 bytes ] ]",
@@ -89,7 +89,8 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         }
         Api::OffsetDelete => groups::offsets::delete(from).map(text),
         Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
-        // The inner lists of a topic, like the names that filter its settings, do not add to the response.
+        // The inner lists of a topic, like the names that filter its settings, do not add to the
+        // response.
         Api::CreateTopics => Ok(admin::create_topics(from)?
             .0
             .iter()

@@ -1,4 +1,5 @@
-//! The throttle, over a link to broker 3 that takes time in proportion to the bytes that it carries.
+//! The throttle, over a link to broker 3 that takes time in proportion to the bytes that it
+//! carries.
 
 use super::super::*;
 use super::world::*;
@@ -6,13 +7,13 @@ use super::world::*;
 const LINK_BYTES_PER_MS: usize = 100_000;
 const BATCH_BYTES: usize = 250_000;
 const BACKLOG_BATCHES: usize = 96;
-/// What the backlog takes with the link to itself.
+/// The time to transfer the backlog when nothing else uses the link.
 const FULL_SPEED_MS: u64 = (BACKLOG_BATCHES * BATCH_BYTES / LINK_BYTES_PER_MS) as u64;
 
 /// Broker 3 is in sync in partition 1, and lacks the backlog of partition 0.
 struct CatchUp {
     world: World,
-    /// The request on its way to broker 3, and when it arrives.
+    /// The request in flight to broker 3, and its arrival time.
     in_flight: Option<(Mono, Packet)>,
 }
 
@@ -110,7 +111,7 @@ fn most_publishes_do_not_wait_for_a_follower_that_catches_up() {
         }
     });
     waits.sort_unstable();
-    // A publish takes 1 ms on a free link.
+    // A publish takes 1 ms on an idle link.
     assert!(waits[waits.len() * 2 / 3] <= 2, "{waits:?}");
     assert!(took < 6 * FULL_SPEED_MS, "{took} ms");
 }

@@ -33,7 +33,7 @@ fn keyed(claim: Claim) -> Batch {
     records(2, "x").claimed(Some(&claim), 0)
 }
 
-/// Publishes, and returns the base offset and whether the records were there before.
+/// Publishes, and returns the base offset and whether the records were a duplicate.
 fn published(
     world: &mut World,
     id: u32,

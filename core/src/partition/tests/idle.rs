@@ -1,4 +1,5 @@
-//! Idle partitions cost nothing, and nothing that a follower must learn waits for a keep-alive.
+//! Checks that idle partitions cost nothing, and that no update for a follower waits for a
+//! keep-alive.
 
 use super::super::*;
 use super::world::*;
@@ -13,7 +14,7 @@ fn idle(mut world: World) -> World {
     world
 }
 
-/// Returns the requests, items and views that `work` causes.
+/// Returns the numbers of requests, items and view updates that `work` causes.
 fn cost(world: &mut World, work: impl FnOnce(&mut World)) -> (u64, usize, u64) {
     (world.pushes, world.items, world.shown) = (0, 0, 0);
     work(world);
@@ -105,7 +106,8 @@ fn a_log_start_that_was_lost_on_the_way_is_sent_again() {
     assert_eq!(world.view(3).log_start, 1);
 }
 
-/// Broker 3 was fenced and left the ISR, and has not responded for longer than a joining follower may be silent.
+/// Broker 3 was fenced and left the ISR, and has not responded for longer than a joining follower
+/// may be silent.
 fn with_a_silent_outsider() -> World {
     let mut world = idle(World::new(1).without_keep_alives());
     world.fence(3);
@@ -135,7 +137,8 @@ fn a_member_that_joins_while_leadership_is_being_confirmed_is_asked_too() {
     let mut world = with_a_silent_outsider();
     world.unfence(3);
     world.learn(1);
-    // Broker 3 is not a member yet, and the request that makes it one is older than the question.
+    // Broker 3 is not a member yet, and the request that lets it join was sent before this
+    // confirmation.
     world.step(
         1,
         Input::Confirm {
@@ -172,7 +175,7 @@ fn a_replaced_leader_that_gets_no_image_gives_up_all_its_idle_partitions() {
             entry.leader_epoch.0 += 1;
         });
     }
-    // Only broker 3 can tell it.
+    // Broker 1 can learn about the new leader only from broker 3.
     world.cut.extend([(1, 2), (2, 1)]);
     world.learn(2);
     world.learn(3);

@@ -1,4 +1,5 @@
-//! Idempotent producers, one test each: stored once, whatever is sent again, and remembered by every replica.
+//! Idempotent producers, one test each: stored once, whatever is sent again, and remembered by
+//! every replica.
 
 use super::super::*;
 use super::world::*;
@@ -26,7 +27,7 @@ fn of(id: u128, first_sequence: u32, count: u32) -> Batch {
     builder.build(0, LeaderEpoch(0), 0).unwrap()
 }
 
-/// Publishes and returns base offset and whether the records were there before.
+/// Publishes, and returns the base offset and whether the records were a duplicate.
 fn published(world: &mut World, id: u32, batch: Batch) -> Result<(Offset, bool), AppendError> {
     let ticket = world.publish(id, batch, Acks::All);
     world.settle();
@@ -170,7 +171,7 @@ fn a_producers_batch_stays_alone_and_conditions_count_what_goes_before() {
     );
 }
 
-/// Three partitions on brokers that remember three producers.
+/// Returns a world with three partitions, in which each broker tracks at most three producers.
 fn bounded() -> World {
     let mut world = World::new(3);
     (1..=3).for_each(|id| world.node(id).machine.as_mut().unwrap().expiry.bound = 3);

@@ -1,4 +1,5 @@
-//! Random interleavings of three brokers and a controller: what was committed is never lost or shown differently.
+//! Random interleavings of three brokers and a controller: what was committed is never lost or
+//! shown differently.
 
 use super::super::*;
 use super::world::*;
@@ -19,7 +20,8 @@ enum Step {
     Wipe(u32),
     Fence(u32),
     Unfence(u32),
-    /// So far below the high watermark, which is often inside a batch.
+    /// Trims a broker's log to this many offsets below the high watermark, which is often inside a
+    /// batch.
     Trim(u32, u64),
     Confirm(u32),
     Wait(u64),
@@ -54,7 +56,7 @@ struct Run {
     world: World,
     acked: Vec<(u64, u64)>,
     wipes: u32,
-    /// Questions about leadership: the broker, its process and the ticket.
+    /// Leadership confirmations that were requested: the broker, its process and the ticket.
     confirms: Vec<(u32, RunId, u64)>,
 }
 
@@ -70,7 +72,8 @@ impl Run {
                 world.deliver(packet);
             }
             Step::Repeat(at) if !world.packets.is_empty() => {
-                // Only what the transport may repeat: wishes. A request's answer comes once, or not.
+                // Only what the transport may repeat: wishes. A request's answer comes once, or
+                // not.
                 let packet = world.packets[at % world.packets.len()].clone();
                 if matches!(packet, Packet::Alter(_)) {
                     world.packets.push(packet);
@@ -109,7 +112,7 @@ impl Run {
             }
             Step::Restart(id) => self.restart(id),
             Step::Wipe(id) => {
-                // R1 promises to survive the loss of `min_isr - 1` volumes.
+                // R1 guarantees that records survive the loss of `min_isr - 1` volumes.
                 if self.wipes == 0 {
                     self.wipes += 1;
                     world.wipe(id);
@@ -140,7 +143,7 @@ impl Run {
         self.check_deleted();
     }
 
-    /// No later leader has a record below a low watermark that was reported.
+    /// Checks that no later leader has a record below a reported low watermark.
     fn check_deleted(&mut self) {
         let views = self
             .world
@@ -198,7 +201,8 @@ impl Run {
         );
     }
 
-    /// V1 in an idle partition: once the faults stop, the replicas agree without a new publish, term or registration.
+    /// V1 in an idle partition: once the faults stop, the replicas agree without a new publish,
+    /// term or registration.
     fn rest(&mut self) {
         let world = &mut self.world;
         (1..=3).for_each(|id| world.unfence(id));
@@ -238,7 +242,8 @@ impl Run {
         }
     }
 
-    /// R1: every acknowledged record is committed and, after the faults stop, held and shown by everyone.
+    /// R1: every acknowledged record is committed and, after the faults stop, held and shown by
+    /// everyone.
     fn heal(&mut self) {
         for id in 1..=3 {
             self.world.register(id);
@@ -248,7 +253,8 @@ impl Run {
         }
         self.world.learn_all();
         self.world.run(4_000);
-        // Records that were never committed may stay on a follower until the leader has others for their place.
+        // Records that were never committed may stay on a follower until the leader has others for
+        // their place.
         let leader = self.world.entry().leader.expect("there is one").0;
         let last = self.world.publish(leader, records(40, "end"), Acks::All);
         self.world.run(1_000);

@@ -16,7 +16,7 @@ fn publish(world: &mut World, partition: u32) -> u64 {
     ticket
 }
 
-/// Lets time pass until the leader's next deadline, and returns how long that took.
+/// Advances time to the leader's next deadline, and returns the elapsed time.
 fn await_deadline(world: &mut World) -> u64 {
     let began = world.now;
     world.now = world.node(1).machine.as_ref().unwrap().deadline();

@@ -1,4 +1,4 @@
-//! Rules of replication, one test each.
+//! One test for each replication rule.
 
 use super::super::*;
 use super::world::*;
@@ -82,7 +82,8 @@ fn a_member_counts_until_its_removal_is_learned() {
     assert!(world.nodes[&1].acked[&ticket].is_ok());
 }
 
-/// Brokers 1 and 2 in sync; 3 has caught up and its wish to join is withheld from the controller.
+/// Returns a world in which brokers 1 and 2 are in sync and broker 3 has caught up. The request to
+/// add broker 3 to the ISR is withheld from the controller.
 fn asked_to_join() -> (World, AlterIsr) {
     let mut world = World::with(1, &[1, 2], Rules::default());
     world.learn(1);
@@ -159,7 +160,8 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
     world.learn(1);
     world.learn(2);
     world.settle();
-    // Broker 2 gets two records, of whose commit it hears nothing; then it leads.
+    // Broker 2 receives two records but does not learn that they are committed. Then it becomes the
+    // leader.
     world.publish(1, records(2, "a"), Acks::All);
     let packets = std::mem::take(&mut world.packets);
     packets.into_iter().for_each(|packet| world.deliver(packet));
@@ -179,7 +181,7 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
         .iter()
         .any(|packet| matches!(packet, Packet::Alter(_)));
     assert!(!found);
-    // Broker 3 proves that it has what lies below the high watermark: nothing.
+    // Broker 3 shows that it has all records below the high watermark, of which there are none.
     let outcomes = vec![ReplicateOutcome::Diverged {
         epoch: LeaderEpoch(0),
         end_offset: 0,
@@ -239,7 +241,7 @@ fn replicas_that_diverged_through_quick_changes_of_leader_agree_again() {
     let mut world = settled();
     world.publish(1, records(1, "common"), Acks::All);
     world.settle();
-    // Each leads in turn, alone, and appends what nobody else gets.
+    // Each broker leads in turn while isolated, and appends records that no other broker receives.
     for (id, count) in [(1, 4), (2, 1), (1, 1), (2, 3), (1, 2)] {
         world.elect(id);
         world.learn(id);
@@ -298,7 +300,7 @@ fn probe(
     }
 }
 
-/// Gives broker 2 a request as if from 1, syncs, and returns the outcome.
+/// Sends broker 2 a request as if from broker 1, syncs, and returns the outcome.
 fn outcome(world: &mut World, request: ReplicateRequest) -> ReplicateOutcome {
     let run = world.nodes[&1].run;
     world.packets.clear();
@@ -410,7 +412,8 @@ fn records_below_the_own_high_watermark_are_never_truncated() {
     assert_eq!(world.log(2), [(0, 1)]);
 }
 
-/// Broker 2 holds two records and has deleted them, as its leader did.
+/// Returns a world in which broker 2 received two records and then deleted them, following its
+/// leader.
 fn trimmed() -> World {
     let mut world = settled();
     world.publish(1, records(2, "a"), Acks::All);
@@ -797,7 +800,7 @@ fn a_follower_far_behind_catches_up_from_disk() {
     assert_eq!(world.view(3).high_watermark, 40);
 }
 
-/// 34: an image without its topics is no order to delete them; only a tombstone is.
+/// An image that lacks a topic does not delete its data. Only a tombstone does.
 #[test]
 fn empty_image_deletes_everything() {
     let mut world = settled();
@@ -821,7 +824,7 @@ fn empty_image_deletes_everything() {
     );
 }
 
-/// The leader did not hear how far the follower came, and compacted its own log meanwhile.
+/// The leader missed the follower's acknowledgement, and compacted its own log in the meantime.
 #[test]
 fn of_a_gap_a_follower_takes_what_its_log_lacks() {
     let mut world = settled();

@@ -1,4 +1,5 @@
-//! Transactions in one partition: what a leader admits, and what every replica derives from its log.
+//! Transactions in one partition: what a leader admits, and what every replica derives from its
+//! log.
 
 use super::super::*;
 use super::world::*;
@@ -153,7 +154,8 @@ fn a_producer_with_an_open_transaction_is_not_forgotten() {
     assert_eq!([0, 1, 2, 3].map(is_known), [true, false, false, true]);
 }
 
-/// Returns the last stable offset, the visible end and the aborted offsets, by a scan of single-record batches.
+/// Returns the last stable offset, the visible end and the aborted offsets, by a scan of
+/// single-record batches.
 fn scanned(log: &[Batch], view: &ReplicaView) -> (Offset, Offset, Vec<Offset>) {
     let committed = log
         .iter()

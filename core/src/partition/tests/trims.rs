@@ -1,4 +1,5 @@
-//! Deleting records on request: the log may start inside a batch, and the low watermark shows when that is durable.
+//! Deleting records on request: the log may start inside a batch, and the low watermark shows when
+//! that is durable.
 
 use super::super::*;
 use super::world::*;

@@ -1,4 +1,5 @@
-//! Three brokers, their disks, a network that delivers when told to, and a controller that is one atomic register.
+//! Three brokers, their disks, a network that delivers when told to, and a controller that is one
+//! atomic register.
 
 use super::super::*;
 use crate::control::Ticket;
@@ -84,7 +85,7 @@ impl Disk {
         assert!(write.high_watermark <= write.log_end);
     }
 
-    /// Takes committed batches out, as compaction does with those whose keys have newer records.
+    /// Replaces committed batches with gaps, as compaction does when their keys have newer records.
     fn compact(&mut self, high_watermark: Offset, dead: u64) {
         self.high_watermark = self.high_watermark.max(high_watermark);
         let mut left: Vec<Batch> = Vec::new();
@@ -164,7 +165,7 @@ pub(super) struct World {
     pub(super) rules: Rules,
     pub(super) pushes: u64,
     pub(super) items: usize,
-    /// Views that were shown.
+    /// The number of view updates.
     pub(super) shown: u64,
     /// Whether the logs are compared after every step, which is slow for large ones.
     pub(super) checked: bool,
@@ -176,7 +177,8 @@ pub(super) struct World {
 use crate::invariants::Invariant;
 
 impl World {
-    /// Makes brokers 1..=3 with `partitions` partitions led by 1 in epoch 1, all in sync, `min_isr` 2.
+    /// Makes brokers 1..=3 with `partitions` partitions led by 1 in epoch 1, all in sync,
+    /// `min_isr` 2.
     pub(super) fn new(partitions: usize) -> Self {
         Self::with(partitions, &[1, 2, 3], Rules::default())
     }
@@ -264,7 +266,8 @@ impl World {
         world
     }
 
-    /// Disables keep-alives. With few partitions they would soon repair whatever a rule forgot to send.
+    /// Disables keep-alives. With few partitions they would soon repair whatever a rule forgot to
+    /// send.
     pub(super) fn without_keep_alives(mut self) -> Self {
         self.keep_alives = false;
         for machine in self
@@ -281,7 +284,7 @@ impl World {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    /// Starts a process on what its disk holds.
+    /// Starts a broker process from the contents of its disk.
     pub(super) fn start(&mut self, id: u32) {
         self.runs += 1;
         let (now, run, rules) = (self.now, RunId(Uuid::from_u128(self.runs)), self.rules);
@@ -316,13 +319,13 @@ impl World {
         node.run = run;
     }
 
-    /// Ends a process; unsynced writes are lost.
+    /// Crashes a broker process. Unsynced writes are lost.
     pub(super) fn crash(&mut self, id: u32) {
         let node = self.node(id);
         node.machine = None;
         node.unsynced.clear();
         node.loads.clear();
-        // Whoever waits for an answer learns that the connection broke.
+        // Brokers that wait for a response see a broken connection.
         let waiting = std::mem::take(&mut node.asked_by);
         node.views.clear();
         for (to, run) in waiting.into_values() {
@@ -335,7 +338,7 @@ impl World {
         }
     }
 
-    /// Replaces a broker's volume by an empty one.
+    /// Replaces a broker's volume with an empty one.
     pub(super) fn wipe(&mut self, id: u32) {
         self.crash(id);
         self.runs += 1;
@@ -346,13 +349,13 @@ impl World {
         node.volume = volume;
     }
 
-    /// Registers the present process of a broker with the controller, by the rules R1 to R3.
+    /// Registers the current process of a broker with the controller, by the rules R1 to R3.
     pub(super) fn register(&mut self, id: u32) {
         let (run, volume) = (self.nodes[&id].run, self.nodes[&id].volume);
         self.edit(|image| register(image, id, run, volume));
     }
 
-    /// Commits a new image; nobody hears of it yet.
+    /// Commits a new image without delivering it to any broker.
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Image)) {
         let mut image = (*self.image).clone();
         image.at.version += 1;
@@ -454,7 +457,7 @@ impl World {
                 },
                 Action::AlterIsr(alter) => self.packets.push(Packet::Alter(alter)),
                 Action::Alarm { id, .. } => self.alarms.push(id),
-                // These brokers predate notices. The simulator compares logs.
+                // These brokers predate notices. Log comparison is tested in the simulator.
                 Action::Notify { .. } => panic!("{action:?}"),
                 Action::RecordsLost { .. } => self.alarms.push(crate::invariants::Invariant::R7),
             }
@@ -464,7 +467,8 @@ impl World {
         }
     }
 
-    /// R2 and R3 after every step: what a leader commits extends what was committed, what a replica shows is part of it.
+    /// R2 and R3 after every step: what a leader commits extends what was committed, what a replica
+    /// shows is part of it.
     fn check(&mut self, id: u32) {
         let node = &self.nodes[&id];
         for (partition, view) in &node.views {
@@ -472,7 +476,8 @@ impl World {
                 continue;
             };
             let chain = self.committed.entry(*partition).or_default();
-            // What lies below the log start stays on disk until the write that drops it is synced, but nobody can read it.
+            // What lies below the log start stays on disk until the write that drops it is synced,
+            // but nobody can read it.
             let readable = view.log_start + 1..=view.high_watermark;
             let shown = disk
                 .batches
@@ -511,7 +516,7 @@ impl World {
         (1..=3).for_each(|id| self.learn(id));
     }
 
-    /// Appends and flushes; returns the ticket.
+    /// Appends and flushes, and returns the ticket.
     pub(super) fn publish(&mut self, id: u32, batch: Batch, acks: Acks) -> u64 {
         let ticket = self.append(id, part(0), batch, acks);
         self.step(id, Input::Flush { now_ms: 5 });
@@ -585,7 +590,7 @@ impl World {
         );
     }
 
-    /// Delivers one packet; a cut link or a dead receiver fails it.
+    /// Delivers one packet. The delivery fails if the link is cut or the receiver is down.
     pub(super) fn deliver(&mut self, packet: Packet) {
         match packet {
             Packet::Request {
@@ -638,7 +643,7 @@ impl World {
         }
     }
 
-    /// The controller's rule for ISR changes.
+    /// Applies the controller's rule for ISR changes.
     pub(super) fn alter(&mut self, alter: &AlterIsr) {
         let image = Arc::clone(&self.image);
         let index = usize::try_from(alter.partition.partition).unwrap();
@@ -661,7 +666,7 @@ impl World {
         }
     }
 
-    /// Delivers, syncs and reads until nothing is under way.
+    /// Delivers packets, syncs writes and completes reads until nothing is in flight.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             let packets = std::mem::take(&mut self.packets);
@@ -684,7 +689,7 @@ impl World {
         panic!("the brokers never come to rest");
     }
 
-    /// Lets time pass in steps of 50 ms, everything being delivered and every image learned.
+    /// Advances time in steps of 50 ms. After each step, all packets and images are delivered.
     pub(super) fn run(&mut self, ms: u64) {
         let end = self.now + ms;
         while self.now < end {
@@ -716,7 +721,8 @@ impl World {
             .collect()
     }
 
-    /// Returns the epoch of every offset of partition 0 on a broker's disk, whether or not a record is left there.
+    /// Returns the epoch of every offset of partition 0 on a broker's disk, whether or not a record
+    /// is left there.
     pub(super) fn epochs(&self, id: u32) -> Vec<(Offset, u32)> {
         let disk = self.nodes[&id].disk.get(&part(0));
         let batches = disk.into_iter().flat_map(|disk| &disk.batches);
@@ -729,7 +735,7 @@ impl World {
 
     pub(super) fn compact(&mut self, id: u32, dead: u64) {
         let node = self.node(id);
-        // What a process has not shown yet it has not read either.
+        // Compaction can only have read records that the process has made visible.
         let Some(shown) = node.views.get(&part(0)).map(|view| view.high_watermark) else {
             return;
         };
@@ -745,7 +751,7 @@ pub(super) fn edit_part(image: &mut Image, index: usize, change: impl Fn(&mut Pa
     image.topics.insert(TOPIC, Arc::new(topic));
 }
 
-/// R1 to R3 of a registration, and the unfencing at once.
+/// Applies a registration (R1 to R3), and unfences the broker immediately.
 fn register(image: &mut Image, id: u32, run: RunId, volume: u128) {
     let broker_epoch = BrokerEpoch(image.at.version);
     let storage_id = StorageId(Uuid::from_u128(volume));
@@ -789,7 +795,7 @@ fn register(image: &mut Image, id: u32, run: RunId, volume: u128) {
 }
 
 impl World {
-    /// Returns whether a broker's present process is the registered one, and not fenced.
+    /// Returns whether a broker's current process is the registered one, and not fenced.
     pub(super) fn is_registered(&self, id: u32) -> bool {
         let entry = &self.image.brokers[&BrokerId(id)];
         entry.run_id == self.nodes[&id].run && entry.state != BrokerState::Fenced

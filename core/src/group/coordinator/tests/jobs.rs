@@ -1,4 +1,5 @@
-//! Work queues while their topic changes: partitions are added, records are compacted away, the topic is recreated.
+//! Work queues while their topic changes: partitions are added, records are compacted away, the
+//! topic is recreated.
 
 use super::*;
 use crate::control::image::{Image, PartitionEntry, TopicConfig, TopicEntry};

@@ -41,7 +41,8 @@ pub(super) struct Taker {
 }
 
 impl Topic {
-    /// Decides which records are free. Must run between any change of the queues and [`Topic::take`].
+    /// Decides which records are free. Must run between any change of the queues and
+    /// [`Topic::take`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
         // A new partition moves keys. Their older records must be found before the newer ones are
         // delivered.
