@@ -173,13 +173,13 @@ pub struct ReplicaWrite {
     /// If set, replaces [`StoredReplica::verified`] in the same commit. That happens about once per
     /// leader epoch.
     pub verified: Option<Verified>,
-    /// The high watermark after the write.
+    /// The leader epoch after this write.
     pub leader_epoch: LeaderEpoch,
-    /// The log start after the write. Whole batches below it are deleted.
+    /// The log start after this write. Whole batches below it are deleted.
     pub log_start: Offset,
-    /// The log end after the write.
+    /// The log end after this write.
     pub log_end: Offset,
-    /// The leader epoch after the write.
+    /// The high watermark after this write.
     pub high_watermark: Offset,
 }
 

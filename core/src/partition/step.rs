@@ -66,11 +66,11 @@ pub enum Input {
     },
     /// The result of an [`Action::Load`].
     Loaded {
-        /// The partition from the action.
+        /// The follower that the load is for.
         to: BrokerId,
-        /// The start offset from the action.
+        /// The partition that was read.
         partition: TopicPartition,
-        /// The follower from the action.
+        /// The start offset of the load.
         from: Offset,
         /// Whole batches, contiguous, the first of which contains `from`; empty if the log could
         /// not be read.
@@ -150,14 +150,14 @@ pub enum Action {
     },
     /// The outcome of an [`Input::Append`].
     Acked {
-        /// The ticket of the input.
+        /// The ticket from the append.
         ticket: Ticket,
         /// Where the records were stored, or the error.
         result: Result<Appended, AppendError>,
     },
     /// The result of an [`Input::Confirm`].
     Confirmed {
-        /// The ticket of the append.
+        /// The ticket from the confirmation request.
         ticket: Ticket,
         /// Whether this broker was still the leader when the input arrived.
         leads: bool,
