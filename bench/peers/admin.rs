@@ -1,4 +1,5 @@
-//! Creates and deletes topics: over the Kafka protocol for Pubsub and Kafka, and with JetStream's API for NATS.
+//! Creates and deletes topics: over the Kafka protocol for Pubsub and Kafka, and with JetStream's
+//! API for NATS.
 
 use super::kafka::list;
 use super::nats::SUBJECT;

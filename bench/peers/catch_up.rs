@@ -1,4 +1,5 @@
-//! Catch-up reads: readers go through a backlog from its start, and check the offset and every byte of each value.
+//! Catch-up reads: readers go through a backlog from its start, and check the offset and every byte
+//! of each value.
 
 use super::client::{Client, ReadOptions};
 use super::figures::{Outcome, Seen};

@@ -157,8 +157,8 @@ impl Client {
         Ok(())
     }
 
-    /// Reads once, advances the cursors, and calls `visit` with the partition, offset and value of each record. A Kafka
-    /// request covers all cursors, and an HTTP request the first.
+    /// Reads once, advances the cursors, and calls `visit` with the partition, offset and value of
+    /// each record. A Kafka request covers all cursors, and an HTTP request the first.
     ///
     /// # Errors
     /// When the request fails, an offset is skipped or repeated, or `visit` fails.

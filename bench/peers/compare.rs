@@ -66,7 +66,8 @@ const WARM_UP_RUN: Duration = Duration::from_secs(2);
 /// The transaction rate is low, so the JIT compiler needs a longer run to show any progress.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
-/// Topics that together hold more payload than this are replaced before the next round, which bounds the disk space.
+/// Topics that together hold more payload than this are replaced before the next round, which
+/// bounds the disk space.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
 /// How much longer than planned a load may take.
 const OVERRUN_MAX: Duration = Duration::from_secs(300);
@@ -251,7 +252,8 @@ impl Benchmark<'_> {
         Ok(cluster)
     }
 
-    /// Returns a primed target for each partition count and system. The targets of a system share its cluster.
+    /// Returns a primed target for each partition count and system. The targets of a system share
+    /// its cluster.
     async fn targets(&mut self, load: &Load) -> anyhow::Result<Vec<Target>> {
         let mut clusters = Vec::new();
         for system in self.systems.clone() {
@@ -423,7 +425,8 @@ fn is_full(targets: &[Target], load: &Load) -> bool {
     targets.iter().map(|target| target.records).sum::<u64>() * load.bytes as u64 > PAYLOAD_BYTES_MAX
 }
 
-/// Returns the order of a round's targets, given their systems. The two builds swap places in even rounds.
+/// Returns the order of a round's targets, given their systems. The two builds swap places in even
+/// rounds.
 fn order(systems: &[&str], round: u32) -> Vec<usize> {
     let mut order: Vec<usize> = (0..systems.len()).collect();
     for (index, pair) in systems.windows(2).enumerate() {

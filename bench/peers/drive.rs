@@ -35,7 +35,8 @@ struct Publisher<'a> {
 /// Returns, for each connection of a load, how many records it has in flight.
 fn connections(shape: Shape, protocol: Protocol, leaders: u32) -> Vec<u32> {
     match (shape, protocol) {
-        // The publishers of one program share a Kafka producer, which has one connection to each leader.
+        // The publishers of one program share a Kafka producer, which has one connection to each
+        // leader.
         (Shape::Single(records) | Shape::Spread(records), Protocol::Kafka) => (0..leaders)
             .map(|index| (records + index) / leaders)
             .filter(|share| *share > 0)
@@ -143,7 +144,8 @@ impl Publisher<'_> {
     }
 }
 
-/// Returns a JSON body whose records have different keys, by which the broker spreads them over the partitions.
+/// Returns a JSON body whose records have different keys, by which the broker spreads them over the
+/// partitions.
 fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
     let record = |key: u32| {
         [

@@ -1,6 +1,7 @@
 //! Kafka's Fetch request, and the records in its response.
 //!
-//! The batches are parsed here and not with the brokers' code, so that a bug there cannot hide itself.
+//! The batches are parsed here and not with the brokers' code, so that a bug there cannot hide
+//! itself.
 
 use super::kafka::list;
 use anyhow::{Context, bail, ensure};
@@ -70,7 +71,8 @@ pub(crate) fn partitions(body: &[u8]) -> anyhow::Result<Vec<(u32, &[u8])>> {
         .collect()
 }
 
-/// Calls `visit` with the offset and value of each record. The last batch may be truncated, and is then skipped.
+/// Calls `visit` with the offset and value of each record. The last batch may be truncated, and is
+/// then skipped.
 ///
 /// # Errors
 /// When a batch is corrupt or compressed, or `visit` fails.

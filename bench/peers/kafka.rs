@@ -26,7 +26,8 @@ pub(crate) struct Kafka {
 pub(crate) enum Records {
     /// One batch of this many records.
     Batch(Bytes, u32),
-    /// The records that are waiting, spread evenly over the partitions. The batch at index `n` has `n + 1` records.
+    /// The records that are waiting, spread evenly over the partitions. The batch at index `n` has
+    /// `n + 1` records.
     Waiting(Vec<Bytes>),
 }
 
@@ -49,7 +50,8 @@ pub(crate) fn request(api: Api, version: i16, number: u32, body: &[u8], out: &mu
     out.extend_from_slice(body);
 }
 
-/// Returns the correlation id, the body and the total length of the first response, once it is complete.
+/// Returns the correlation id, the body and the total length of the first response, once it is
+/// complete.
 pub(crate) fn response(input: &[u8]) -> Option<(u32, &[u8], usize)> {
     let (length, rest) = input.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;

@@ -1,4 +1,5 @@
-//! Publish-to-consume latency: records are published on a fixed schedule while one consumer waits for them.
+//! Publish-to-consume latency: records are published on a fixed schedule while one consumer waits
+//! for them.
 
 use super::client::{Client, ReadOptions};
 use super::figures::{Outcome, Seen};
@@ -19,7 +20,8 @@ const READ: ReadOptions = ReadOptions {
     wait_ms: 5_000,
 };
 
-/// Publishes `rate` records a second to a topic with one partition, and measures when each one is consumed.
+/// Publishes `rate` records a second to a topic with one partition, and measures when each one is
+/// consumed.
 ///
 /// # Errors
 /// When a record is missing, repeated or changed.

@@ -39,7 +39,8 @@ pub(crate) enum Shape {
     Single(u32),
     /// One record per request, with 64 requests in flight on each of four connections.
     Streams,
-    /// Twenty batches of this many records in flight, compressed with LZ4 where the protocol supports that.
+    /// Twenty batches of this many records in flight, compressed with LZ4 where the protocol
+    /// supports that.
     Batches(u32),
     /// Like `Batches`, but with random bytes and no compression.
     Incompressible(u32),

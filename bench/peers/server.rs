@@ -21,7 +21,8 @@ pub(crate) enum Kind {
     },
     /// Kafka. All in-sync replicas acknowledge each append, by default from memory.
     Kafka {
-        /// Whether each append is synced. This is a topic setting, so one cluster serves both cases.
+        /// Whether each append is synced. This is a topic setting, so one cluster serves both
+        /// cases.
         sync: bool,
     },
 }
@@ -54,7 +55,8 @@ pub(crate) struct Usage {
     pub(crate) memory_mib: u64,
 }
 
-/// Timeouts for a cluster or topic to become ready, for one attempt to check that, and for servers to exit.
+/// Timeouts for a cluster or topic to become ready, for one attempt to check that, and for servers
+/// to exit.
 const START: Duration = Duration::from_secs(90);
 const ATTEMPT: Duration = Duration::from_secs(15);
 const EXIT: Duration = Duration::from_secs(10);
@@ -195,8 +197,9 @@ impl Cluster {
         pids.into_iter().map(usage).collect()
     }
 
-    /// Waits until the servers have stopped writing and the disk has caught up, so that deferred work is counted for this
-    /// cluster and does not slow down the next one. Returns the usage at that time.
+    /// Waits until the servers have stopped writing and the disk has caught up, so that deferred
+    /// work is counted for this cluster and does not slow down the next one. Returns the usage at
+    /// that time.
     ///
     /// # Errors
     /// When a server has exited, or `sync` cannot be run.

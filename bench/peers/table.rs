@@ -1,4 +1,5 @@
-//! The results as Markdown tables. A figure is the median of the rounds, and a ratio the median of the rounds' ratios.
+//! The results as Markdown tables. A figure is the median of the rounds, and a ratio the median of
+//! the rounds' ratios.
 
 use super::figures::Figures;
 use std::fmt;
@@ -29,7 +30,8 @@ impl Row {
         median(self.rounds.iter().map(column).collect())
     }
 
-    /// Divides each round by the same round of another row, so that drift of the machine cancels out.
+    /// Divides each round by the same round of another row, so that drift of the machine cancels
+    /// out.
     fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
         self.rounds
             .iter()

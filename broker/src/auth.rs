@@ -1,4 +1,5 @@
-//! Authentication: tokens, tickets, service accounts and OIDC users. [`pubsub_core::access::Rights`] decides what a caller may do.
+//! Authentication: tokens, tickets, service accounts and OIDC users.
+//! [`pubsub_core::access::Rights`] decides what a caller may do.
 
 mod account;
 mod denied;
@@ -404,7 +405,8 @@ impl Access {
         self.0.config.issuers.named(user.issuer())
     }
 
-    /// Returns the principal for a caller that another broker has authenticated, or that is stored with a setting.
+    /// Returns the principal for a caller that another broker has authenticated, or that is stored
+    /// with a setting.
     pub(crate) fn on_behalf_of(&self, identity: Identity) -> Principal {
         self.principal(None, || Ok(Credential::lasting(identity)))
     }
@@ -418,7 +420,8 @@ impl Access {
         self.check_origin(credential).map(|()| &credential.identity)
     }
 
-    /// Checks that a token's signing key is still listed, and that its service account still exists.
+    /// Checks that a token's signing key is still listed, and that its service account still
+    /// exists.
     fn check_origin(
         &self,
         Credential {

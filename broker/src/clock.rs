@@ -76,7 +76,8 @@ pub(crate) fn deletion_ms() -> Option<i64> {
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
 }
 
-/// The trusted time is the steady clock plus an offset. A clock that was wrong from the start cannot be recognized.
+/// The trusted time is the steady clock plus an offset. A clock that was wrong from the start
+/// cannot be recognized.
 struct Clock {
     offset_at_start: i64,
     offset: i64,

@@ -1,4 +1,5 @@
-//! The tasks that own the core's state machines, and the handle through which the service reaches them.
+//! The tasks that own the core's state machines, and the handle through which the service reaches
+//! them.
 
 pub mod broker;
 pub(crate) mod contact;

@@ -460,7 +460,8 @@ impl Config {
     }
 }
 
-/// Returns the delay as given, or its default. A cluster on loopback is for development, where a fast start matters more.
+/// Returns the delay as given, or its default. A cluster on loopback is for development, where a
+/// fast start matters more.
 fn bootstrap_delay_ms(given: Option<u64>, peer_host: IpAddr) -> u64 {
     given.unwrap_or(if peer_host.is_loopback() {
         0

@@ -425,7 +425,8 @@ impl Stamp {
         response
     }
 
-    /// Closes a connection on which a retry would fail too, so that a load balancer can choose another broker.
+    /// Closes a connection on which a retry would fail too, so that a load balancer can choose
+    /// another broker.
     fn close_if_unusable(
         &self,
         connection: &Connection,

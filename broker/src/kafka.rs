@@ -89,8 +89,8 @@ impl Kafka {
         }
     }
 
-    /// Waits until tokens can be checked, and returns whether they can. Clients give up after an authentication or
-    /// authorization error, but reconnect after a closed connection.
+    /// Waits until tokens can be checked, and returns whether they can. Clients give up after an
+    /// authentication or authorization error, but reconnect after a closed connection.
     async fn can_check_tokens(&self) -> bool {
         tokio::time::timeout(START_WAIT, self.service.await_grants())
             .await
@@ -171,7 +171,8 @@ impl From<Malformed> for Ended {
 struct Conversation {
     kafka: Kafka,
     cx: Context,
-    /// When the connection is closed unless it has authenticated; `None` once it has, or if it need not.
+    /// When the connection is closed unless it has authenticated; `None` once it has, or if it need
+    /// not.
     login_deadline: Option<tokio::time::Instant>,
     /// Whether the next frame is a SASL message and not a request.
     expects_raw_sasl: bool,
@@ -226,7 +227,8 @@ impl Conversation {
         let mut outbox = Outbox::default();
         let mut closed = std::pin::pin!(connection.closed());
 
-        // Requests that are waiting when the broker is cut off would otherwise run into the client's timeout.
+        // Requests that are waiting when the broker is cut off would otherwise run into the
+        // client's timeout.
         let service = self.kafka.service.clone();
         let mut cut_off = std::pin::pin!(async {
             service.await_lost_coordinators(false).await;

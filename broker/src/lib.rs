@@ -1,4 +1,5 @@
-//! The broker: SQLite storage, replication, the client API, and the tasks that own the core's machines.
+//! The broker: SQLite storage, replication, the client API, and the tasks that own the core's
+//! machines.
 
 pub mod auth;
 mod clock;
@@ -367,7 +368,8 @@ fn spawn_background(
     });
 }
 
-/// Binds the listeners and opens the volume. A corrupt one is replaced if the other brokers hold all its records.
+/// Binds the listeners and opens the volume. A corrupt one is replaced if the other brokers hold
+/// all its records.
 async fn bind_and_open(
     config: &Config,
     shared: &Shared,

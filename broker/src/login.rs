@@ -1,7 +1,8 @@
-//! The console's login: OpenID Connect's authorization code flow with PKCE (RFC 7636), as a public client.
+//! The console's login: OpenID Connect's authorization code flow with PKCE (RFC 7636), as a public
+//! client.
 //!
-//! Brokers store nothing. The browser keeps the [`Attempt`] in a cookie, so one broker can finish what another has started. A
-//! broker connects only to the token endpoint of a configured issuer.
+//! Brokers store nothing. The browser keeps the [`Attempt`] in a cookie, so one broker can finish
+//! what another has started. A broker connects only to the token endpoint of a configured issuer.
 
 use crate::auth::LoginProvider;
 use base64::Engine;
@@ -39,7 +40,8 @@ pub(crate) enum LoginError {
     Unavailable(String),
 }
 
-/// A login that a browser has started. It needs no signature: it proves only that the same browser finishes the login.
+/// A login that a browser has started. It needs no signature: it proves only that the same browser
+/// finishes the login.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Attempt {
     /// The name of the issuer.
@@ -115,7 +117,8 @@ impl Attempt {
         Ok(url)
     }
 
-    /// Exchanges the code that the browser brought back for an ID token. The caller must verify the token.
+    /// Exchanges the code that the browser brought back for an ID token. The caller must verify the
+    /// token.
     pub(crate) async fn redeem(
         &self,
         provider: &LoginProvider,
@@ -162,7 +165,8 @@ impl Attempt {
 pub(crate) struct Callback<'a> {
     pub(crate) code: &'a str,
     pub(crate) state: &'a str,
-    /// Sent by providers that follow RFC 9207. It keeps one provider's code from being sent to another.
+    /// Sent by providers that follow RFC 9207. It keeps one provider's code from being sent to
+    /// another.
     pub(crate) issuer: Option<&'a str>,
 }
 

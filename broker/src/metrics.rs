@@ -1,4 +1,5 @@
-//! Counters and gauges of one broker, with a registry of its own: several brokers may share a process.
+//! Counters and gauges of one broker, with a registry of its own: several brokers may share a
+//! process.
 
 mod health;
 

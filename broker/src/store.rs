@@ -104,7 +104,8 @@ pub struct StoreConfig {
     /// The number of free bytes below which [`Store::storage_full`] is true. If `None`, the
     /// threshold is 5 % of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
-    /// Shrinks `pubsub.sqlite`, and rewrites every segment that holds deleted records in the background.
+    /// Shrinks `pubsub.sqlite`, and rewrites every segment that holds deleted records in the
+    /// background.
     pub vacuum: bool,
 }
 
@@ -475,7 +476,8 @@ impl Store {
         self.space.is_full()
     }
 
-    /// Returns whether the head is full and cannot be flushed, for example for lack of file descriptors.
+    /// Returns whether the head is full and cannot be flushed, for example for lack of file
+    /// descriptors.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.space.is_backlogged.load(Ordering::Relaxed)
     }

@@ -198,7 +198,8 @@ pub(crate) fn command() -> clap::Command {
     with_exit_codes(with_joined_paragraphs(Cli::command()))
 }
 
-/// Removes the line breaks within paragraphs of help, because clap wraps each line separately at the terminal's width.
+/// Removes the line breaks within paragraphs of help, because clap wraps each line separately at
+/// the terminal's width.
 fn with_joined_paragraphs(command: clap::Command) -> clap::Command {
     let mut command = command.mut_subcommands(with_joined_paragraphs);
     if let Some(help) = command.get_after_help().map(ToString::to_string) {

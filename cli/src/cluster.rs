@@ -163,7 +163,8 @@ fn better_source(client: &Client, status: &Status) -> Option<Transport> {
         .ok()
 }
 
-/// Returns the health warnings. There are none from older brokers, or for a token that may not read the health.
+/// Returns the health warnings. There are none from older brokers, or for a token that may not read
+/// the health.
 async fn warnings(source: &Transport) -> Vec<String> {
     let health = source
         .json::<serde_json::Value>(once("/healthz/cluster"))

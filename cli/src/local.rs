@@ -1,4 +1,5 @@
-//! `pubsub local`: a whole cluster on one machine, one process per broker, so that each can be killed on its own.
+//! `pubsub local`: a whole cluster on one machine, one process per broker, so that each can be
+//! killed on its own.
 
 mod plan;
 mod supervise;

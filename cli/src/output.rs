@@ -65,8 +65,8 @@ pub(crate) fn table(headings: &[&str]) -> Table {
     table
 }
 
-/// Prints lines to standard output. A failure does not stop the command, whose exit code must still report what it did; see
-/// [`failure`].
+/// Prints lines to standard output. A failure does not stop the command, whose exit code must still
+/// report what it did; see [`failure`].
 pub(crate) fn line(text: &str) {
     let _ = rows(&format!("{}\n", escaped_lines(text.trim_end())));
 }
@@ -118,7 +118,8 @@ pub(crate) fn is_closed() -> bool {
     closed_within(Some(&Timespec::default()))
 }
 
-/// Returns why writing to standard output would fail now, if that can be detected without writing anything.
+/// Returns why writing to standard output would fail now, if that can be detected without writing
+/// anything.
 pub(crate) fn fault() -> Option<String> {
     if is_closed() {
         return Some(CLOSED.to_owned());

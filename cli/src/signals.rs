@@ -45,7 +45,8 @@ pub(crate) fn say(line: &str) {
     say_after("", line);
 }
 
-/// Prints a terminal control sequence unchanged, and then a line in which control characters are escaped.
+/// Prints a terminal control sequence unchanged, and then a line in which control characters are
+/// escaped.
 pub(crate) fn say_after(control: &'static str, line: &str) {
     // Ignore errors: even if the terminal is closed, the command must continue or shut down
     // cleanly.

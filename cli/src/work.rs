@@ -1,4 +1,5 @@
-//! `pubsub work`: runs a command or sends an HTTP request for each record, and reports the outcome to the brokers.
+//! `pubsub work`: runs a command or sends an HTTP request for each record, and reports the outcome
+//! to the brokers.
 
 mod command;
 mod outcome;

@@ -659,7 +659,8 @@ async fn printed_records_whose_commit_was_refused_are_a_failure() {
     );
 }
 
-/// Runs `pubsub ARGUMENTS | head -n 3` and returns what `head` printed, and the exit code of `pubsub`.
+/// Runs `pubsub ARGUMENTS | head -n 3` and returns what `head` printed, and the exit code of
+/// `pubsub`.
 async fn first_three(url: &str, arguments: &str) -> (String, Option<i32>) {
     // Without the timeout, a command that waits for more records would hang forever.
     let script = format!(

@@ -400,8 +400,8 @@ impl Admin {
             .await
     }
 
-    /// Recovers a cluster whose `lost` voters permanently lost their volumes, by making `broker` the only voter. The client
-    /// must be connected to that broker alone.
+    /// Recovers a cluster whose `lost` voters permanently lost their volumes, by making `broker`
+    /// the only voter. The client must be connected to that broker alone.
     ///
     /// # Errors
     /// `CONFLICT` if recovery is unnecessary or unsafe; otherwise see [`CallError`].

@@ -1,5 +1,5 @@
-//! Export and import of everything that a backup holds. Brokers before 0.3.0 respond with `ROUTE_NOT_FOUND`, and a cluster that
-//! is being upgraded with `UNSUPPORTED`.
+//! Export and import of everything that a backup holds. Brokers before 0.3.0 respond with
+//! `ROUTE_NOT_FOUND`, and a cluster that is being upgraded with `UNSUPPORTED`.
 
 use crate::transport::{CallError, Request, Transport, segment};
 use bytes::Bytes;

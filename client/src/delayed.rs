@@ -1,4 +1,5 @@
-//! Counting, listing and cancelling delayed records. Brokers before 0.3.0 respond with `ROUTE_NOT_FOUND`.
+//! Counting, listing and cancelling delayed records. Brokers before 0.3.0 respond with
+//! `ROUTE_NOT_FOUND`.
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Effect, Request, segment};

@@ -59,8 +59,9 @@ pub struct ProducerConfig {
     /// Whether a batch producer rejects all later records once a batch has failed, so that no
     /// record overtakes the failed batch.
     pub halt_on_failure: bool,
-    /// The delay before the records can be read, up to 30 days; less than 1 ms is no delay. A delay needs [`Acks::All`]. An
-    /// idempotent producer then generates an idempotency key for each request, if the cluster supports them.
+    /// The delay before the records can be read, up to 30 days; less than 1 ms is no delay. A delay
+    /// needs [`Acks::All`]. An idempotent producer then generates an idempotency key for each
+    /// request, if the cluster supports them.
     pub delay: Option<Duration>,
     /// How long new attempts may start, counted from the publish call, or from when the oldest
     /// record of a batch was accepted. This includes the time spent looking up the topic's

@@ -28,7 +28,8 @@ pub enum RecordError {
     },
 }
 
-/// A record to publish. Its value is kept as JSON text, so that numbers of any size survive unchanged.
+/// A record to publish. Its value is kept as JSON text, so that numbers of any size survive
+/// unchanged.
 #[derive(Clone, Debug)]
 pub struct NewRecord {
     key: Option<Vec<u8>>,
@@ -210,7 +211,8 @@ impl NewRecord {
                 .map_or(0, |headers| headers.get().len())
     }
 
-    /// Checks the size against the limit of a topic that does not set `max_record_bytes`. Producers check it themselves.
+    /// Checks the size against the limit of a topic that does not set `max_record_bytes`. Producers
+    /// check it themselves.
     ///
     /// # Errors
     /// [`RecordError::TooLarge`].

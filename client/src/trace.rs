@@ -1,7 +1,8 @@
 //! [W3C Trace Context](https://www.w3.org/TR/trace-context/) in the headers of records.
 //!
-//! With the cargo feature `opentelemetry`, producers and workers create spans and pass their context on. Without it,
-//! [`TraceContext`] and [`crate::record::NewRecord::trace_context`] connect any other tracing library.
+//! With the cargo feature `opentelemetry`, producers and workers create spans and pass their
+//! context on. Without it, [`TraceContext`] and [`crate::record::NewRecord::trace_context`] connect
+//! any other tracing library.
 
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
 use pubsub_core::limits::TRACE_HEADER_BYTES_MAX;
@@ -22,8 +23,8 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Returns `None` if `traceparent` is invalid. A `tracestate` that is empty, longer than 512 bytes or not printable ASCII is
-    /// dropped.
+    /// Returns `None` if `traceparent` is invalid. A `tracestate` that is empty, longer than 512
+    /// bytes or not printable ASCII is dropped.
     pub fn new(traceparent: &str, tracestate: Option<&str>) -> Option<Self> {
         let is_usable = |state: &&str| {
             (1..=TRACE_HEADER_BYTES_MAX).contains(&state.len())
@@ -62,7 +63,8 @@ impl TraceContext {
         Self::new(&text(TRACEPARENT)?, text(TRACESTATE).as_deref())
     }
 
-    /// Returns `headers` with this context appended, or `None` if they have a `traceparent`. The existing text is unchanged.
+    /// Returns `headers` with this context appended, or `None` if they have a `traceparent`. The
+    /// existing text is unchanged.
     pub(crate) fn added_to(&self, headers: Option<&RawValue>) -> Option<Box<RawValue>> {
         let headers = headers.map_or("{}", RawValue::get);
         let existing = members(headers).filter(|existing| !existing.contains_key(TRACEPARENT))?;

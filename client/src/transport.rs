@@ -325,7 +325,8 @@ impl Transport {
         self.with_book(|book| book.urls())
     }
 
-    /// Adds addresses that a broker reported, and skips invalid ones. They are used only if they lead to the same cluster.
+    /// Adds addresses that a broker reported, and skips invalid ones. They are used only if they
+    /// lead to the same cluster.
     pub fn learn<S: AsRef<str>>(&self, urls: impl IntoIterator<Item = S>) {
         let urls: Vec<String> = urls
             .into_iter()

@@ -254,7 +254,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// A user of an OIDC issuer. Its name and its groups start with the issuer's configured name and a colon.
+/// A user of an OIDC issuer. Its name and its groups start with the issuer's configured name and a
+/// colon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct User {

@@ -97,7 +97,8 @@ pub enum Source {
     Discovery,
 }
 
-/// The state of a broker that has lost contact with the controller or another live broker, or whose disk is stalled.
+/// The state of a broker that has lost contact with the controller or another live broker, or whose
+/// disk is stalled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
     /// This broker, and the brokers that respond and do not know it to be fenced.

@@ -120,7 +120,8 @@ pub struct ControlConfig {
     pub kafka: Option<String>,
     /// Failure domain.
     pub zone: Option<String>,
-    /// Oldest and newest feature level that this program reads and writes; [`VERSIONS`] in production.
+    /// Oldest and newest feature level that this program reads and writes; [`VERSIONS`] in
+    /// production.
     pub versions: (u16, u16),
     /// Whether the shell encrypts the records that it stores.
     pub sealed: bool,
@@ -211,7 +212,8 @@ pub enum Input {
         /// How long the write took.
         took_ms: u64,
     },
-    /// The response to [`Action::Pause`]: the same request, with only the partitions that have no publish in flight.
+    /// The response to [`Action::Pause`]: the same request, with only the partitions that have no
+    /// publish in flight.
     Paused(Pause),
     /// The process is about to stop and must hand over its leaderships. [`Action::Stopped`] reports
     /// when the handover has finished or timed out.
@@ -239,7 +241,8 @@ pub enum Action {
         /// The committed result, or the reason for the rejection.
         result: Result<Outcome, Refusal>,
     },
-    /// Refuse new publishes to partitions whose leadership is about to move, and respond with [`Input::Paused`].
+    /// Refuse new publishes to partitions whose leadership is about to move, and respond with
+    /// [`Input::Paused`].
     Pause {
         /// The controller's request.
         pause: Pause,
@@ -356,21 +359,13 @@ pub enum Command {
     },
     /// Drains a broker. Its leaderships and then its replicas move to other brokers, and no new
     /// replicas are placed on it. A voter remains a voter. The outcome has no topic.
-    Drain {
-        broker: BrokerId,
-    },
+    Drain { broker: BrokerId },
     /// Cancels a drain and returns the broker to service. The outcome has no topic.
-    CancelDrain {
-        broker: BrokerId,
-    },
+    CancelDrain { broker: BrokerId },
     /// Removes a drained and stopped broker from the image. The outcome has no topic.
-    ForgetBroker {
-        broker: BrokerId,
-    },
+    ForgetBroker { broker: BrokerId },
     /// Starts, continues or cancels a rebalance. The outcome has no topic.
-    Rebalance {
-        request: rebalance::Rebalance,
-    },
+    Rebalance { request: rebalance::Rebalance },
     /// Lets rebalances move a topic's manually placed partitions.
     Unpin {
         /// The topic's name.

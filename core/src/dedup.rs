@@ -158,7 +158,8 @@ pub struct Receipts {
     pub base_offset: Offset,
     /// The batch's timestamp, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// How much of the window is left. It is a duration, so that brokers need not agree on the time.
+    /// How much of the window is left. It is a duration, so that brokers need not agree on the
+    /// time.
     pub left_ms: u32,
     pub list: Arc<[Receipt]>,
 }

@@ -125,9 +125,7 @@ pub enum GroupRequest {
     /// Returns the names of the groups in this coordinator's partition of `__groups`.
     List,
     /// Deletes a group that has no members, including its committed offsets.
-    Delete {
-        group: GroupId,
-    },
+    Delete { group: GroupId },
     /// Sets a group's committed offsets, all or none. Rejected while a member reads one of the
     /// topics.
     Reset {
@@ -288,17 +286,11 @@ pub enum GroupReply {
         active: Vec<(GroupId, Summary)>,
     },
     /// The response to `Kafka`.
-    Kafka {
-        outcome: Outcome,
-    },
+    Kafka { outcome: Outcome },
     /// The response to `Redrive`, and to an `Import` that has too many redrive marks.
-    Redrive {
-        outcome: redrive::Outcome,
-    },
+    Redrive { outcome: redrive::Outcome },
     /// The response to `Transaction`.
-    Transaction {
-        outcome: transactions::Outcome,
-    },
+    Transaction { outcome: transactions::Outcome },
     /// The response to `ListTransactions`.
     Transactions {
         /// Each transactional id with its state.
@@ -440,9 +432,7 @@ pub enum GroupError {
     InstanceInUse,
     /// A transaction request was rejected.
     #[error("{cause}")]
-    Transaction {
-        cause: TransactionError,
-    },
+    Transaction { cause: TransactionError },
     /// Another broker is the coordinator, or there is no coordinator yet. The caller should retry.
     #[error("the group's coordinator is not available yet")]
     Unavailable,

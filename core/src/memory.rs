@@ -1,32 +1,32 @@
 //! The rules of a broker's memory budget: which share a request uses, which reader reads next and
 //! how much, and which connections are closed when readers have to wait.
 //!
-//! A reader reserves the size of its topic's largest batch just before it reads, shrinks the lease
-//! to the size of its response, and releases it when the response is written. It never waits while
-//! it holds a lease, neither for records nor for more memory.
+//! Just before it reads, a reader reserves the size of its topic's largest batch. It then shrinks
+//! the lease to the size of its response, and releases the lease when the response is written. A
+//! reader never waits for records or for more memory while it holds a lease.
 
 use crate::Mono;
 use crate::limits::{BATCH_BYTES_MAX, BODIES_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// Bytes reserved for a read of ordinary topics. However little is wanted, a read returns a whole
-/// batch.
+/// The number of bytes reserved for a read of ordinary topics. A read always returns a whole batch,
+/// however little was requested.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
-/// How long a reader waits for memory, unless it would wait longer for records, ms. Less than a
-/// group session.
+/// How long a reader waits for memory, in milliseconds, unless it would wait longer for records.
+/// This is shorter than a group session.
 pub const READ_WAIT_MS: u64 = 5_000;
 /// A response is written in chunks of this many bytes, and each chunk counts as progress.
 pub const PIECE_BYTES: usize = 128 << 10;
-/// A connection that receives a response within this time has [`Priority::Prompt`] for its next
-/// one, ms.
+/// A connection that receives a response within this many milliseconds gets [`Priority::Prompt`]
+/// for its next one.
 pub const PROMPT_MS: u64 = 2_000;
 /// A response that makes no progress for this many milliseconds counts as stalled.
 const STALLED_MS: u64 = 2_000;
-/// So is one that is still incomplete after this long, ms: a trickle must not keep memory from
-/// others either.
+/// A response that is still incomplete after this many milliseconds also counts as stalled, so that
+/// a very slow client cannot keep memory from others.
 const OVERDUE_MS: u64 = 10_000;
-/// With more unsent bytes than this the budget is congested: clients, not the disk, are the
-/// bottleneck.
+/// With more unsent bytes than this, the budget is congested: the bottleneck is the clients, not
+/// the disk.
 const CONGESTED_BYTES: usize = 32 << 20;
 /// While the budget is congested, a reader that has waited this many milliseconds is part of the
 /// backlog.
@@ -34,8 +34,8 @@ const BACKLOG_MS: u64 = 500;
 /// The number of bytes that the backlog must leave free, so that a newly arrived reader does not
 /// wait behind it.
 const HEADROOM_BYTES: usize = 16 << 20;
-/// The smallest size limit given to a response, bytes. It fits in a socket's buffer, and so holds
-/// no memory.
+/// The smallest size limit that a response gets, in bytes. Such a response fits in a socket's
+/// buffer, so it holds no memory.
 const GRANT_BYTES_MIN: usize = 32 << 10;
 /// The maximum size of a request in [`Share::Medium`], in bytes.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -77,13 +77,13 @@ impl Share {
     }
 }
 
-/// Whose response it is. An earlier variant is served first, and may use memory that the later ones
-/// may not.
+/// The priority of a response. Earlier variants are served first, and may use memory that later
+/// ones may not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Priority {
-    /// Another broker's. It holds a lease of its own meanwhile, so two full brokers would otherwise
-    /// wait for each other.
+    /// A response to another broker. That broker holds its own lease while it waits, so without
+    /// this priority two full brokers would deadlock.
     Peer,
     /// A response on a connection that received its last response promptly.
     Prompt,
@@ -128,8 +128,8 @@ pub struct Responses {
     unsent: usize,
     /// Whether a response was rejected since the last call to [`Self::stalled`].
     refused: bool,
-    /// Whether readers have been waiting ever since connections were closed. The congestion returns
-    /// as soon as they are served.
+    /// Whether readers have been waiting continuously since stalled connections were closed. The
+    /// congestion would return as soon as they are served.
     has_backlog: bool,
     last: u64,
 }
@@ -145,8 +145,8 @@ impl Responses {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
-    /// Asks for the bytes of one read, and returns whether they were granted. If not,
-    /// [`Self::admit`] returns the id later.
+    /// Requests memory for one read. Returns the lease id and whether the memory was granted. If it
+    /// was not, [`Self::admit`] returns the id later.
     pub fn reserve(&mut self, now: Mono, priority: Priority, bytes: usize) -> (LeaseId, bool) {
         let id = self.next_id();
         let is_first = self.is_congested() || self.waiting[priority as usize].is_empty();
@@ -161,8 +161,8 @@ impl Responses {
 
     /// Grants the next waiting reader its lease, if there is memory for it.
     ///
-    /// Readers are served in order of arrival. While the budget is congested the newest is served
-    /// first: the older ones are probably part of the flood that caused it.
+    /// Readers are served in order of arrival. While the budget is congested, the newest is served
+    /// first, because the older ones are probably part of the flood that caused the congestion.
     pub fn admit(&mut self, now: Mono) -> Option<LeaseId> {
         self.has_backlog &= self.waiting() > 0;
         let is_congested = self.is_congested();
@@ -185,9 +185,9 @@ impl Responses {
         Some(id)
     }
 
-    /// Returns the size limit of a response that may be read now. It shrinks as unsent responses
-    /// accumulate, and for new connections also as reads do: a flood of them would otherwise fill
-    /// the links to other brokers.
+    /// Returns the size limit for a response that is read now. The limit shrinks as unsent
+    /// responses accumulate. For new connections it also shrinks as reads accumulate, because a
+    /// flood of them would otherwise fill the links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
         let taken = if priority == Priority::Other {
             self.used
@@ -259,8 +259,9 @@ impl Responses {
         }
     }
 
-    /// Returns the responses whose connections must be closed: none unless others need memory, and
-    /// otherwise the longest stalled ones, as many as end the congestion.
+    /// Returns the responses whose connections must be closed. The result is empty unless other
+    /// responses need memory. Otherwise it lists the longest-stalled responses, as many as are
+    /// needed to end the congestion.
     pub fn stalled(&mut self, now: Mono) -> Vec<LeaseId> {
         let is_needed = std::mem::take(&mut self.refused) || self.waiting() > 0;
         if !is_needed || self.unsent <= CONGESTED_BYTES {

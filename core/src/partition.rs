@@ -1,11 +1,13 @@
-//! Replication of partitions: leader and follower rules, and all replicas of one broker composed
-//! into one machine.
+//! Partition replication: the leader and follower rules, with all replicas of one broker combined
+//! into one state machine.
 //!
-//! Push, AppendEntries-shaped, one path for steady state and catch-up. The commit point is the high
-//! watermark: the minimum over the maximal ISR (committed members and those asked for), only while
-//! the committed ISR has `min_isr`. Sources: KIP-101 and KIP-279 (truncation by leader epoch),
-//! KIP-497 and KIP-903 (ISR changes through the controller, bound to registrations), KIP-966
-//! (strict minimum ISR).
+//! Leaders push records with requests like Raft's AppendEntries, and use the same path for steady
+//! state and catch-up. The commit point is the high watermark. It is the minimum log end over the
+//! maximal ISR (the committed members plus those whose addition was requested), and it advances
+//! only while the committed ISR has `min_isr` members.
+//!
+//! Sources: KIP-101 and KIP-279 (truncation by leader epoch), KIP-497 and KIP-903 (ISR changes
+//! through the controller, bound to registrations), KIP-966 (strict minimum ISR).
 
 mod appends;
 mod compare;
@@ -59,7 +61,7 @@ pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 
-/// The feature level from which records are deleted on request, so that a log can start inside a
+/// The feature level from which records can be deleted on request, so that a log can start inside a
 /// batch.
 pub const PURGE_LEVEL: u16 = 8;
 
@@ -155,18 +157,19 @@ pub struct ReplicaWrite {
     pub reset_to: Option<Offset>,
     /// The leader epochs that start in the appended batches, with their start offsets.
     pub epoch_starts: Vec<(LeaderEpoch, Offset)>,
-    /// To append, contiguous with the log end. Those of idempotent producers are remembered
-    /// ([`ProducerBatch::of`]) until they are truncated or forgotten, also when their records are
-    /// deleted.
+    /// The batches to append, contiguous with the log end. The store tracks batches of idempotent
+    /// producers ([`ProducerBatch::of`]) until they are truncated or listed in `forgotten`, even if
+    /// their records are deleted.
     pub batches: Vec<Batch>,
     /// Producers, each with the offset below which its batches are no longer tracked.
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
-    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated,
-    /// deleted or named here. The high watermark must be stored with that: below an older one, a
-    /// forgotten marker would pass for the last record.
+    /// The base offsets of transactional batches that no longer need tracking. The store tracks
+    /// such batches ([`TransactionBatch::of`]) until they are truncated, deleted or listed here.
+    /// The high watermark must be stored in the same commit. With an older high watermark, an
+    /// untracked marker would be mistaken for the last record.
     pub resolved: Vec<Offset>,
-    /// Remembered until `removed_receipts` names them, whatever becomes of their batches or of the
-    /// replica.
+    /// Receipts to store. They are kept until `removed_receipts` lists them, whatever happens to
+    /// their batches or to the replica.
     pub receipts: Vec<StoredReceipts>,
     /// The ids of receipts to delete. They may belong to any replica.
     pub removed_receipts: Vec<u64>,
@@ -184,8 +187,8 @@ pub struct ReplicaWrite {
 }
 
 impl ReplicaWrite {
-    /// Changes what is remembered of a partition's producers as the write says: what a store keeps,
-    /// in the order of the log.
+    /// Applies the write to `known`, the producer batches that a store tracks for the partition, in
+    /// log order.
     pub fn remember(&self, known: &mut Vec<ProducerBatch>) {
         if self.delete || self.reset_to.is_some() {
             known.clear();
@@ -231,14 +234,14 @@ pub struct ReplicaView {
     pub leader_epoch: LeaderEpoch,
     /// The first offset of the log.
     pub log_start: Offset,
-    /// On the leader: records below it are deleted on disk here, on every live follower, and on
-    /// every replica that could lead next.
+    /// On the leader, the offset below which records are durably deleted on this broker, on every
+    /// live follower, and on every replica that could lead next.
     #[serde(default)]
     pub low_watermark: Offset,
     /// Records below this offset are committed and may be read.
     pub high_watermark: Offset,
-    /// Records below it may have been acknowledged, as far as is known here: more than is known to
-    /// be committed where a term has just begun.
+    /// Records below this offset may have been acknowledged, as far as this replica knows. It can
+    /// exceed the high watermark when a leader epoch has just begun.
     pub acked_end: Offset,
     /// The offset that the next record gets. The log before it may not be synced yet.
     pub log_end: Offset,
@@ -305,8 +308,8 @@ struct Out {
 }
 
 impl Replicas {
-    /// Makes the machine with the replicas found on disk. All are offline until an image registers
-    /// this run.
+    /// Creates the state machine from the replicas found on disk. All are offline until an image
+    /// registers this process.
     pub fn new(now: Mono, config: ReplicasConfig, mut stored: Vec<StoredReplica>) -> Self {
         let mut receipts = receipts::Table::default();
         for replica in &mut stored {
@@ -464,8 +467,8 @@ impl Replicas {
             .unwrap_or_default()
     }
 
-    /// Returns whether a partition may grow. Group state may use the reserve, so that consumers can
-    /// drain a full cluster.
+    /// Returns whether there is disk space for a partition to grow. Group state may use the
+    /// reserve, so that consumers can drain a full cluster.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
         self.storage_healthy

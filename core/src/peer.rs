@@ -1,8 +1,9 @@
 //! Typed requests between brokers, carried by [`crate::wire::link::Kind::Rpc`] frames.
 //!
-//! A request is a JSON head followed by a body, which is empty unless the variant describes it. A response has the same form;
-//! its head is a `Result` of the type that the variant names, or of a [`Problem`]. A new variant needs a
-//! new frame kind or a feature level, because an older broker closes the link on a request that it cannot parse.
+//! A request is a JSON head followed by a body, which is empty unless the variant describes it. A
+//! response has the same form; its head is a `Result` of the type that the variant names, or of a
+//! [`Problem`]. A new variant needs a new frame kind or a feature level, because an older broker
+//! closes the link on a request that it cannot parse.
 
 pub mod notice;
 
@@ -25,8 +26,8 @@ use std::ops::Range;
 /// authorizes a proposal again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Reads committed records from the receiver's replicas. Returns a list of [`FetchedPartition`], with their batches in that
-    /// order as the body.
+    /// Reads committed records from the receiver's replicas. Returns a list of
+    /// [`FetchedPartition`], with their batches in that order as the body.
     Fetch(Fetch),
     /// Resolves a start position to an [`Offset`] on the receiver's replica.
     ListOffset(TopicPartition, Start),
@@ -65,7 +66,8 @@ pub enum Request {
     /// partition of the internal topic that stores them, and must support
     /// [`crate::delay::CANCEL_LEVEL`].
     Delayed(TopicPartition, TopicId, DelayedQuery),
-    /// Deletes the oldest records of a partition, and returns its low watermark. Needs [`crate::partition::PURGE_LEVEL`].
+    /// Deletes the oldest records of a partition, and returns its low watermark. Needs
+    /// [`crate::partition::PURGE_LEVEL`].
     Purge {
         /// A partition that the receiver leads.
         partition: TopicPartition,
@@ -77,10 +79,11 @@ pub enum Request {
     /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs
     /// the same feature level as `Purge`.
     DropCached(TopicPartition),
-    /// Searches these committed offsets of the receiver's replica. Returns an optional [`crate::record::timestamps::Timestamped`].
+    /// Searches these committed offsets of the receiver's replica. Returns an optional
+    /// [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
-    /// Searches partitions for the key in the body. Returns the newest [`crate::lookup::Located`] among them, if there is one.
-    /// Needs [`crate::lookup::LOOKUP_LEVEL`].
+    /// Searches partitions for the key in the body. Returns the newest [`crate::lookup::Located`]
+    /// among them, if there is one. Needs [`crate::lookup::LOOKUP_LEVEL`].
     LookUp {
         /// A compacted topic.
         topic: TopicId,
@@ -89,26 +92,29 @@ pub enum Request {
         /// The partitions to search, which the receiver leads.
         partitions: Vec<u32>,
     },
-    /// Reads a record that [`Request::LookUp`] found. Returns nothing, with a plain batch of that record as the body.
+    /// Reads a record that [`Request::LookUp`] found. Returns nothing, with a plain batch of that
+    /// record as the body.
     ReadRecord(TopicPartition, Offset),
     /// Returns the approximate size in bytes of these offset ranges in the receiver's replicas.
     /// Counting may stop at the given number of bytes.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
-    /// Searches the receiver's in-sync replicas for an idempotency key, once it has this image. Returns an optional
-    /// [`crate::dedup::KeyUse`] and the receiver's image. Needs [`crate::dedup::DEDUP_LEVEL`].
+    /// Searches the receiver's in-sync replicas for an idempotency key, once it has this image.
+    /// Returns an optional [`crate::dedup::KeyUse`] and the receiver's image. Needs
+    /// [`crate::dedup::DEDUP_LEVEL`].
     FindKey(KeyHash, At),
     /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
     ListEpochs(TopicPartition),
-    /// Returns the partition, producer and first offset of the oldest open transaction in each partition that the receiver leads.
-    /// Needs [`crate::group::transactions::TRANSACTIONS_LEVEL`].
+    /// Returns the partition, producer and first offset of the oldest open transaction in each
+    /// partition that the receiver leads. Needs [`crate::group::transactions::TRANSACTIONS_LEVEL`].
     ListOpenTransactions,
-    /// Returns the partition and bytes of the receiver's largest replicas. The receiver must support
-    /// [`crate::control::image::BALANCE_LEVEL`].
+    /// Returns the partition and bytes of the receiver's largest replicas. The receiver must
+    /// support [`crate::control::image::BALANCE_LEVEL`].
     ReplicaSizes,
     /// Returns each [`crate::active_producers::ActiveProducer`] of the receiver's replica. Needs
     /// [`crate::group::transactions::TRANSACTIONS_LEVEL`].
     ListProducers(TopicPartition),
-    /// Returns the receiver's [`crate::quota::Report`]. Needs [`crate::control::image::TENANTS_LEVEL`].
+    /// Returns the receiver's [`crate::quota::Report`]. Needs
+    /// [`crate::control::image::TENANTS_LEVEL`].
     TenantUsage,
 }
 
@@ -138,8 +144,8 @@ pub struct Fetch {
     /// Whether a follower first catches up with the writes that the leader has acknowledged, if the
     /// read would reach the end of its replica.
     pub newest: bool,
-    /// Whether the reader gets batches as they are stored, and decides for itself what to do at an offset outside the log.
-    /// A follower then serves only offsets that it knows to be committed.
+    /// Whether the reader gets batches as they are stored, and decides for itself what to do at an
+    /// offset outside the log. A follower then serves only offsets that it knows to be committed.
     pub exact: bool,
     /// How far an `exact` reader reads. Other readers get only non-transactional records and
     /// records of committed transactions.

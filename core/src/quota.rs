@@ -347,7 +347,8 @@ impl Ledger {
         self.reports.insert(from, (now, report));
     }
 
-    /// Applies the stored bytes, connections and demand of the reports that were merged, and forgets those that are too old.
+    /// Applies the stored bytes, connections and demand of the reports that were merged, and
+    /// forgets those that are too old.
     pub fn sum_reports(&mut self, now: Mono) {
         self.reports
             .retain(|_, (then, _)| now.saturating_sub(*then) <= REPORT_AGE_MS_MAX);

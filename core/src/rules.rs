@@ -35,11 +35,14 @@ pub enum Weakening {
     AnyFeatureLevel,
     /// Any majority of empty voters may found a cluster (`two_amnesiacs_found_a_cluster`).
     GenesisByMajority,
-    /// Empty founders create a cluster without regard to other brokers (`sole_founder_loses_its_volume`).
+    /// Empty founders create a cluster without regard to other brokers
+    /// (`sole_founder_loses_its_volume`).
     OnlyFoundersAsked,
-    /// An ACCEPT of its own epoch does not end a candidacy (`candidate_survives_same_epoch_accept`).
+    /// An ACCEPT of its own epoch does not end a candidacy
+    /// (`candidate_survives_same_epoch_accept`).
     CandidateSurvivesAccept,
-    /// The leader drops members from its ISR before the change is committed (`isr_shrunk_before_commit`).
+    /// The leader drops members from its ISR before the change is committed
+    /// (`isr_shrunk_before_commit`).
     ShrinkBeforeCommit,
     /// A replica whose addition to the ISR was requested does not count until the leader learns of
     /// the change (`isr_expansion_not_counted`).
@@ -112,14 +115,16 @@ pub enum Weakening {
     UnfencedTransactions,
     /// A restarted replica leads without comparing its log (`log_loses_its_end`).
     NoLogComparison,
-    /// A restarted replica leads alone once it has waited for the others (`intact_replica_returns_late`).
+    /// A restarted replica leads alone once it has waited for the others
+    /// (`intact_replica_returns_late`).
     ComparisonTimesOut,
     /// Logs are compared by the epochs of their records alone (`damage_undoes_a_truncation`).
     NoVerifiedEpoch,
     /// After a restart of all voters, the first majority elects a controller without waiting for
     /// the other voters (`voter_forgets_during_a_full_restart`).
     NoWaitForVoters,
-    /// A leader keeps its partitions however slow or cut off it is (`one_disk_is_slow`, `leader_reaches_no_follower`).
+    /// A leader keeps its partitions however slow or cut off it is (`one_disk_is_slow`,
+    /// `leader_reaches_no_follower`).
     HandicappedLeads,
     /// A slow follower stays in sync for as long as it keeps up (`one_disk_is_slow`).
     ImpairedStaysInIsr,
@@ -129,24 +134,30 @@ pub enum Weakening {
     FixedTimeouts,
     /// A recurring fault does not delay its broker's return (`disk_is_slow_again_and_again`).
     NoReturnDelay,
-    /// A leader removes followers from the ISR although it could not commit without them (`leader_reaches_no_follower`).
+    /// A leader removes followers from the ISR although it could not commit without them
+    /// (`leader_reaches_no_follower`).
     FollowersBlamed,
     /// A write that never completes is not treated as a fault (`leader_disk_hangs`).
     NoWatchdog,
     /// A broker without a controller trusts its view of all partitions (`broker_is_cut_off`).
     NeverDetached,
-    /// Any response of a peer counts as contact, even if this broker is fenced (`fenced_broker_reaches_its_replicas`).
+    /// Any response of a peer counts as contact, even if this broker is fenced
+    /// (`fenced_broker_reaches_its_replicas`).
     FencingIgnored,
     /// A broker with a controller keeps serving its clients, even if it cannot reach their
     /// partitions' leaders (`broker_reaches_only_the_controller`).
     LinksIgnored,
-    /// A broker without a controller assumes that others serve without it (`controller_majority_is_lost`).
+    /// A broker without a controller assumes that others serve without it
+    /// (`controller_majority_is_lost`).
     ExcludedBySilence,
-    /// A corrupt batch is replaced by any batch with its offsets (`repair_meets_a_diverged_replica`).
+    /// A corrupt batch is replaced by any batch with its offsets
+    /// (`repair_meets_a_diverged_replica`).
     RepairFromAnyEpoch,
-    /// A corrupt volume is given up although a partition has no other in-sync replica (`corrupt_volume_has_the_only_replica`).
+    /// A corrupt volume is given up although a partition has no other in-sync replica
+    /// (`corrupt_volume_has_the_only_replica`).
     ReplaceOnlyReplica,
-    /// A corrupt volume is given up although its vote is needed (`corrupt_volume_has_a_needed_vote`).
+    /// A corrupt volume is given up although its vote is needed
+    /// (`corrupt_volume_has_a_needed_vote`).
     ReplaceNeededVoter,
 }
 

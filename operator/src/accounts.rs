@@ -237,7 +237,8 @@ impl Accounts {
             None => Value::Null,
         };
         document.audiences = texts(&claims["aud"]);
-        // The discovery document has a new issuer before the operator's token is renewed, but access to it may be restricted.
+        // The discovery document has a new issuer before the operator's token is renewed, but
+        // access to it may be restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
         // Keep former issuers, because pods keep their tokens for a while after the issuer changes.
         // If no key matches, this is a different Kubernetes cluster, so they are dropped.

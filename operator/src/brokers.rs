@@ -188,7 +188,8 @@ impl Brokers {
     /// # Cancel safety
     /// Same as [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
-        // The brokers' guard also passes for an unmanaged topic, which an object that was refused must not mark as its own.
+        // The brokers' guard also passes for an unmanaged topic, which an object that was refused
+        // must not mark as its own.
         if self
             .observe(topic)
             .await?

@@ -45,7 +45,8 @@ async fn annotate_claims(context: &Context, statefulset: &str) -> Result<(), kub
     for ordinal in 0..replicas.unwrap_or_default() {
         let name = format!("data-{statefulset}-{ordinal}");
         let claim = match claims.get_metadata(&name).await {
-            // The chart permits only the claims within broker.replicaCount, and none without persistence.
+            // The chart permits only the claims within broker.replicaCount, and none without
+            // persistence.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => continue,
             found => found?,
         };

@@ -30,7 +30,8 @@ use subscription::Subscription;
 pub const GROUP: &str = "pubsub.dev";
 /// Version of the API.
 pub const VERSION: &str = "v1alpha1";
-/// The finalizer that holds a `Topic` until its topic is deleted. It is set only where the deletion policy needs it.
+/// The finalizer that holds a `Topic` until its topic is deleted. It is set only where the deletion
+/// policy needs it.
 pub const FINALIZER: &str = "pubsub.dev/topic";
 /// The maximum number of partitions that the status describes. For a topic with more, the status
 /// sets `truncated`.

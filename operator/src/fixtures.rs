@@ -113,8 +113,8 @@ pub(crate) fn cut_off() -> Context {
     }
 }
 
-/// The tenants `n` and `other`, the pending tenant `waiting`, the tenant `cli` without a namespace, and the namespaces `home` and
-/// `plain`, which are served without being tenants.
+/// The tenants `n` and `other`, the pending tenant `waiting`, the tenant `cli` without a namespace,
+/// and the namespaces `home` and `plain`, which are served without being tenants.
 pub(crate) fn tenancy() -> Tenancy {
     let tenants = [
         ("n", Some("n.")),

@@ -88,8 +88,8 @@ impl Owner {
         }
     }
 
-    /// Returns the owner of a topic that this object leaves behind. Topics without one belong to `home`, the operator's
-    /// namespace.
+    /// Returns the owner of a topic that this object leaves behind. Topics without one belong to
+    /// `home`, the operator's namespace.
     pub fn left_behind(&self, home: &str) -> Option<Value> {
         let mut stored = json!(self.assignment());
         stored["kind"] = NAMESPACE_KIND.into();

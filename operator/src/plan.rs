@@ -58,11 +58,13 @@ pub struct Claim {
     pub me: Owner,
     /// The oldest other object in the same namespace that declares a topic of this name.
     pub rival: Option<Owner>,
-    /// The oldest such object in the other watched namespaces. It has priority only for creating the topic.
+    /// The oldest such object in the other watched namespaces. It has priority only for creating
+    /// the topic.
     pub foreign_rival: Option<Owner>,
     /// Whether the stored owner belongs to a watched namespace but no longer exists.
     pub owner_is_gone: bool,
-    /// The topic's [companion](namespaces::companion), if it exists. Not needed once the object owns the topic.
+    /// The topic's [companion](namespaces::companion), if it exists. Not needed once the object
+    /// owns the topic.
     pub companion: Option<TopicDescription>,
     /// Whether the object's namespace may adopt topics that belong to no namespace.
     pub may_adopt_unmanaged: bool,

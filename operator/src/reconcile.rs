@@ -51,7 +51,8 @@ pub struct Context {
     pub topic_is_ready: Notify,
     /// The tenants; `None` until they have been listed.
     pub tenancy: watch::Sender<Option<Arc<Tenancy>>>,
-    /// The id of the cluster whose brokers the operator manages; `None` if it manages none, or has not seen them yet.
+    /// The id of the cluster whose brokers the operator manages; `None` if it manages none, or has
+    /// not seen them yet.
     pub cluster_id: watch::Sender<Option<String>>,
 }
 
@@ -68,7 +69,8 @@ pub struct Job {
     pub foreign_rival: Option<Owner>,
     /// The oldest such object that is not being deleted and may inherit the records.
     pub heir: Option<Owner>,
-    /// The groups that read the topic, if known; a count of zero if it is known that there are none.
+    /// The groups that read the topic, if known; a count of zero if it is known that there are
+    /// none.
     pub groups: Option<GroupsStatus>,
     /// When the object's current generation was first seen.
     pub generation_since: Instant,
@@ -257,7 +259,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns a message if the observation is not of the managed cluster. Creating the topic there would split its records.
+    /// Returns a message if the observation is not of the managed cluster. Creating the topic there
+    /// would split its records.
     fn other_cluster(&self, observed: &Observed) -> Option<String> {
         let expected = self.context.cluster_id.borrow().clone()?;
         let found = observed
@@ -278,7 +281,8 @@ impl Pass<'_> {
         )
     }
 
-    /// Returns the topic's dead-letter topic, or the topic whose dead letters it holds, if that exists.
+    /// Returns the topic's dead-letter topic, or the topic whose dead letters it holds, if that
+    /// exists.
     async fn companion(&self) -> Result<Option<TopicDescription>, CallError> {
         let Some(name) = namespaces::companion(&self.name) else {
             return Ok(None);

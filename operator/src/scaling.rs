@@ -1,8 +1,9 @@
 //! The brokers' StatefulSet, when `broker.managed` gives it to the operator.
 //!
-//! The chart then renders the StatefulSet into a ConfigMap of the same name. The operator applies it, but changes the replica count
-//! only as [`plan`] allows. Between passes it remembers only the cluster's [`identity`]. The reasons are in `docs/internals/adr`,
-//! "The operator applies the StatefulSet".
+//! The chart then renders the StatefulSet into a ConfigMap of the same name. The operator applies
+//! it, but changes the replica count only as [`plan`] allows. Between passes it remembers only the
+//! cluster's [`identity`]. The reasons are in `docs/internals/adr`, "The operator applies the
+//! StatefulSet".
 
 mod cluster;
 mod identity;
@@ -36,7 +37,8 @@ const NEXT: Duration = Duration::from_millis(200);
 /// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Loads the recorded cluster id, so that no Topic is reconciled with another cluster before the first pass.
+/// Loads the recorded cluster id, so that no Topic is reconciled with another cluster before the
+/// first pass.
 pub(crate) async fn load_cluster_id(context: &Context) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
@@ -47,7 +49,8 @@ pub(crate) async fn load_cluster_id(context: &Context) {
 
 /// Runs until it is dropped, which is safe at any point.
 ///
-/// `client` must not learn addresses: its requests to those would name whichever cluster responded last.
+/// `client` must not learn addresses: its requests to those would name whichever cluster responded
+/// last.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
@@ -149,7 +152,8 @@ fn status_code(error: &anyhow::Error) -> Option<u16> {
     }
 }
 
-/// Returns what failed and why, without the dump of the whole response that the API client's errors contain.
+/// Returns what failed and why, without the dump of the whole response that the API client's errors
+/// contain.
 fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(kube::Error::Api(status)) => format!("{error}: {}", status.message),

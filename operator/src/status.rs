@@ -70,7 +70,8 @@ pub struct Seen<'a> {
     pub observed: Option<&'a Observed>,
     /// The outcome of the pass.
     pub outcome: &'a Outcome,
-    /// The groups that read the topic, if known; a count of zero if it is known that there are none.
+    /// The groups that read the topic, if known; a count of zero if it is known that there are
+    /// none.
     pub groups: Option<&'a GroupsStatus>,
     /// Time of the pass.
     pub now: Timestamp,
@@ -135,7 +136,8 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
     status
 }
 
-/// Returns a condition with a status, reason and message. It keeps its time from `before` unless its status has changed.
+/// Returns a condition with a status, reason and message. It keeps its time from `before` unless
+/// its status has changed.
 pub(crate) fn updated(
     before: &[Condition],
     type_: &str,

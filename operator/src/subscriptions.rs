@@ -328,7 +328,8 @@ async fn tell(
         .status
         .iter()
         .flat_map(|status| &status.conditions);
-    // Unless this operator has written that status, the operator of another release manages the object.
+    // Unless this operator has written that status, the operator of another release manages the
+    // object.
     if is_ignored
         && !entry.was_served
         && conditions.any(|condition| condition.reason != NOT_A_TENANT)

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 /// The reason in the status of a resource whose namespace is [`Standing::Ignored`].
 pub const NOT_A_TENANT: &str = "NotATenant";
-/// The reason in the status of a resource that waits because its namespace is [`Standing::Pending`].
+/// The reason in the status of a resource that waits because its namespace is
+/// [`Standing::Pending`].
 pub const TENANT_NOT_READY: &str = "TenantNotReady";
 
 /// The tenants at one moment. The default is that of an operator without tenancy.
@@ -19,7 +20,8 @@ pub const TENANT_NOT_READY: &str = "TenantNotReady";
 pub struct Tenancy {
     /// The operator's namespace.
     pub home: String,
-    /// The namespaces that are served without being tenants; `None` without tenancy, where all watched ones are.
+    /// The namespaces that are served without being tenants; `None` without tenancy, where all
+    /// watched ones are.
     pub plain: Option<Watched>,
     /// The namespaces that have a `Tenant`, with the prefix once the brokers have accepted it.
     pub tenants: BTreeMap<String, Option<String>>,
@@ -86,8 +88,8 @@ impl Tenancy {
         self.is_foreign_group(namespace, source_topic(topic))
     }
 
-    /// Returns whether a group belongs to another tenant. The operator's namespace may declare resources for tenants that have no
-    /// namespace.
+    /// Returns whether a group belongs to another tenant. The operator's namespace may declare
+    /// resources for tenants that have no namespace.
     pub fn is_foreign_group(&self, namespace: &str, group: &str) -> bool {
         let others = self.tenants.iter().filter(|(other, _)| *other != namespace);
         let unmanaged = self.unmanaged.iter().filter(|_| namespace != self.home);

@@ -1,7 +1,8 @@
-//! `Tenant` resources: applies them to the brokers, reports their usage, and publishes the [`Tenancy`] that all other tasks read.
+//! `Tenant` resources: applies them to the brokers, reports their usage, and publishes the
+//! [`Tenancy`] that all other tasks read.
 //!
-//! A `Tenant` has no finalizer, so it can be deleted without an operator. A periodic sweep removes the brokers' tenants that no
-//! object declares. That deletes no topic.
+//! A `Tenant` has no finalizer, so it can be deleted without an operator. A periodic sweep removes
+//! the brokers' tenants that no object declares. That deletes no topic.
 
 mod plan;
 
@@ -209,7 +210,8 @@ impl Tenants {
             }
             Err(error) => return refusal(error, None),
         };
-        // Members can write owners into their own topics, so these count only before the tenant exists.
+        // Members can write owners into their own topics, so these count only before the tenant
+        // exists.
         let owners = if found.is_none() {
             self.context.brokers.owners().await?
         } else {
@@ -322,7 +324,8 @@ fn is_not_found(error: &CallError) -> bool {
         .is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::TenantNotFound))
 }
 
-/// Returns the verdict for a request that the brokers refused. `kept` is the version that stays in force.
+/// Returns the verdict for a request that the brokers refused. `kept` is the version that stays in
+/// force.
 fn refusal(error: CallError, kept: Option<TenantDescription>) -> Result<Verdict, CallError> {
     let Some(problem) = error.problem() else {
         return Err(error);

@@ -1,5 +1,5 @@
-//! `pubsub-operator zone`: copies a node's zone to a file, in an init container of a broker. Kubernetes labels pods with their zone
-//! only from version 1.35.
+//! `pubsub-operator zone`: copies a node's zone to a file, in an init container of a broker.
+//! Kubernetes labels pods with their zone only from version 1.35.
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::Node;
@@ -10,7 +10,8 @@ const LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Writes the zone, or an empty file if the node has none.
 pub(crate) async fn write(node: &str, file: &Path) -> anyhow::Result<()> {
-    // Init containers run again after a reboot, when the API server may be down too. The pod is still on the same node.
+    // Init containers run again after a reboot, when the API server may be down too. The pod is
+    // still on the same node.
     if std::fs::metadata(file).is_ok_and(|written| written.len() > 0) {
         return Ok(());
     }

@@ -1,5 +1,5 @@
-//! A real Kubernetes API (etcd and kube-apiserver, without nodes and controllers) for tests of the operator, and operators
-//! that run against it.
+//! A real Kubernetes API (etcd and kube-apiserver, without nodes and controllers) for tests of the
+//! operator, and operators that run against it.
 
 use crate::cluster::await_condition::eventually;
 use crate::cluster::process::{Process, Watchdog, binary};

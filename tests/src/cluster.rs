@@ -468,7 +468,8 @@ impl Cluster {
         self.controller_among(&ids).await
     }
 
-    /// Returns the controller and its epoch, once the given brokers agree on it and it is one of them.
+    /// Returns the controller and its epoch, once the given brokers agree on it and it is one of
+    /// them.
     pub async fn controller_among(&self, ids: &[u32]) -> (u32, u64) {
         let http = Http::new();
         eventually(

@@ -54,7 +54,8 @@ impl Answer {
         self.json()
     }
 
-    /// Checks that this is a problem body (RFC 9457) of the given status and, unless empty, code; returns it.
+    /// Checks that this is a problem body (RFC 9457) of the given status and, unless empty, code;
+    /// returns it.
     ///
     /// # Panics
     /// When it is not.

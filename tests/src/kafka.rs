@@ -1,6 +1,8 @@
-//! A minimal Kafka client that sends exactly the requests a test asks for, including those that client libraries never send.
+//! A minimal Kafka client that sends exactly the requests a test asks for, including those that
+//! client libraries never send.
 //!
-//! Except for [`Connection::call_any`], it uses the versions of each API that have no tagged fields.
+//! Except for [`Connection::call_any`], it uses the versions of each API that have no tagged
+//! fields.
 
 pub mod batch;
 pub mod client;
@@ -110,8 +112,8 @@ impl Connection {
         self.receive().await
     }
 
-    /// As [`Connection::call`], in any version. In a [flexible](is_flexible) one, `body` writes compact lengths, and must end each
-    /// structure with [`Writer::tags`], the request included.
+    /// As [`Connection::call`], in any version. In a [flexible](is_flexible) one, `body` writes
+    /// compact lengths, and must end each structure with [`Writer::tags`], the request included.
     pub async fn call_any(
         &mut self,
         api: Api,
@@ -121,7 +123,8 @@ impl Connection {
         let flexible = is_flexible(api, version);
         let mut to = Writer::answer(0, flexible, flexible);
         body(&mut to);
-        // Without the length and the correlation id, this is the header's tagged fields and the body.
+        // Without the length and the correlation id, this is the header's tagged fields and the
+        // body.
         let encoded = to.finish().split_off(8);
         let response = self.call(api, version, |to| {
             encoded
@@ -179,7 +182,8 @@ impl Connection {
         self.produced().await
     }
 
-    /// Fetches once without waiting, and returns the error code, the high watermark and the batches.
+    /// Fetches once without waiting, and returns the error code, the high watermark and the
+    /// batches.
     pub async fn fetch(
         &mut self,
         topic: &str,
@@ -245,7 +249,8 @@ pub fn is_flexible(api: Api, version: i16) -> bool {
         .any(|(known, _, _, first_flexible)| known == api && version >= first_flexible)
 }
 
-/// Skips the list lengths, topic name and index that precede the fields of a response's first partition.
+/// Skips the list lengths, topic name and index that precede the fields of a response's first
+/// partition.
 ///
 /// # Errors
 /// The response ends early.

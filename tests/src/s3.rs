@@ -44,7 +44,8 @@ pub fn config(dir: &str, rpc: SocketAddr, api: SocketAddr) -> String {
     )
 }
 
-/// Waits for a new server, and creates the bucket and the key. `garage` runs the program with these arguments.
+/// Waits for a new server, and creates the bucket and the key. `garage` runs the program with these
+/// arguments.
 ///
 /// # Panics
 /// When a command fails.

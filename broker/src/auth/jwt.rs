@@ -1,4 +1,5 @@
-//! JSON web tokens (RFC 7519) and the published keys that verify them (RFC 7517), for service accounts and OIDC users alike.
+//! JSON web tokens (RFC 7519) and the published keys that verify them (RFC 7517), for service
+//! accounts and OIDC users alike.
 
 mod provider;
 #[cfg(test)]
@@ -32,7 +33,8 @@ pub(super) struct Verified {
     pub(super) key: Arc<str>,
 }
 
-/// A token that is well-formed. Nothing in it can be trusted before [`KeySet::verify`] has accepted it.
+/// A token that is well-formed. Nothing in it can be trusted before [`KeySet::verify`] has accepted
+/// it.
 pub(super) struct Unverified<'a> {
     text: &'a str,
     header: Header,
@@ -132,7 +134,8 @@ impl KeySet {
         self.0.iter().any(|key| *key.fingerprint == *fingerprint)
     }
 
-    /// Checks a token's signature, times, audience and, unless `issuers` is empty, issuer. Returns its key's fingerprint.
+    /// Checks a token's signature, times, audience and, unless `issuers` is empty, issuer. Returns
+    /// its key's fingerprint.
     pub(super) fn verify(
         &self,
         token: &Unverified<'_>,

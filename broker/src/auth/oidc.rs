@@ -111,7 +111,8 @@ pub(super) struct Issuer {
     known: watch::Sender<Known>,
     /// Notified to request a fetch.
     wanted: Notify,
-    /// The ids of unknown keys, each with the number of fetches that had started when it was first seen.
+    /// The ids of unknown keys, each with the number of fetches that had started when it was first
+    /// seen.
     unknown: Mutex<HashMap<String, u64>>,
 }
 

@@ -210,7 +210,8 @@ impl Principal {
         if access.only_warns() { Ok(()) } else { outcome }
     }
 
-    /// Checks whether a group's committed offsets in a topic may be reset or deleted, given `manage` for the group.
+    /// Checks whether a group's committed offsets in a topic may be reset or deleted, given
+    /// `manage` for the group.
     ///
     /// # Errors
     /// As [`Principal::may`].

@@ -100,7 +100,8 @@ pub(crate) struct Inner {
     pub(crate) started: Instant,
     /// The highest feature level that this broker has requested.
     pub(crate) needs_level: AtomicU16,
-    /// `None` once all replicas here have been in sync since the start, or have stopped making progress.
+    /// `None` once all replicas here have been in sync since the start, or have stopped making
+    /// progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
 }
 
@@ -113,7 +114,8 @@ impl Broker {
         self.inner.id
     }
 
-    /// Returns the newest committed image that this broker acts on; `None` until it has joined a cluster.
+    /// Returns the newest committed image that this broker acts on; `None` until it has joined a
+    /// cluster.
     pub fn image(&self) -> Option<Arc<Image>> {
         self.inner.control.images.borrow().clone()
     }
@@ -159,7 +161,8 @@ impl Broker {
             .is_some_and(|it| it.is_excluded && !it.has_controller)
     }
 
-    /// Returns a broker's endpoint from the image, discovery, configuration or gossip (in that order of trust).
+    /// Returns a broker's endpoint from the image, discovery, configuration or gossip (in that
+    /// order of trust).
     pub fn endpoint(&self, id: BrokerId) -> Option<Endpoint> {
         self.inner.endpoints.get(id)
     }

@@ -1,4 +1,5 @@
-//! The task that runs [`Contact`]: it asks other brokers and discovery whether this broker is still a live member.
+//! The task that runs [`Contact`]: it asks other brokers and discovery whether this broker is still
+//! a live member.
 
 use crate::cluster::broker::Broker;
 use bytes::Bytes;

@@ -73,7 +73,8 @@ impl Delayed {
         self.counts().values().map(|(count, _)| count).sum()
     }
 
-    /// Returns the inbox of a partition's task; `None` unless the partition is led here in that epoch, and has been replayed.
+    /// Returns the inbox of a partition's task; `None` unless the partition is led here in that
+    /// epoch, and has been replayed.
     pub(crate) fn task(&self, led: Led) -> Option<mpsc::Sender<Question>> {
         Some(self.counts().get(&led)?.1.clone())
     }

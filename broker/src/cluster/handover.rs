@@ -16,7 +16,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two checks of paused partitions. Polling keeps notifications off the path of every publish.
+/// Time between two checks of paused partitions. Polling keeps notifications off the path of every
+/// publish.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// Serves the controller's requests until cancelled.
@@ -56,9 +57,11 @@ async fn serve(
         .await;
 }
 
-/// Pauses every partition that this broker leads. Returns whether all of them became idle within `wait`.
+/// Pauses every partition that this broker leads. Returns whether all of them became idle within
+/// `wait`.
 pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) -> bool {
-    // A topic that was just created may have partitions that this broker starts to lead in a moment.
+    // A topic that was just created may have partitions that this broker starts to lead in a
+    // moment.
     broker.inner.replicas.gate.close(lasts);
     let led = broker
         .views()
@@ -81,8 +84,9 @@ async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term
                 return false;
             };
             let view = view.borrow();
-            // Records with `acks=leader` or `acks=none` are acknowledged before the next leader has them. The log end is
-            // read once, because some of the broker's own appends are not paused.
+            // Records with `acks=leader` or `acks=none` are acknowledged before the next leader has
+            // them. The log end is read once, because some of the broker's own appends are not
+            // paused.
             view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
         });
         idle.extend(done.map(|(term, _)| term));

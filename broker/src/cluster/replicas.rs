@@ -215,7 +215,8 @@ impl ReplicasHandle {
             .unwrap_or(false)
     }
 
-    /// Returns the last batch of each producer that a replica remembers; `None` if this broker is stopping.
+    /// Returns the last batch of each producer that a replica remembers; `None` if this broker is
+    /// stopping.
     pub(crate) async fn producers(&self, partition: TopicPartition) -> Option<Vec<ProducerBatch>> {
         let (reply, producers) = oneshot::channel();
         self.inbox

@@ -20,7 +20,8 @@ impl WriteCounts {
     }
 }
 
-/// Watches one writer. It counts checks instead of time, so that a pause of the whole process does not look like a hung disk.
+/// Watches one writer. It counts checks instead of time, so that a pause of the whole process does
+/// not look like a hung disk.
 pub(crate) struct Watchdog {
     counts: WriteCounts,
     /// The number of the write that was unfinished at the last check.

@@ -1,4 +1,5 @@
-//! Brokers of 0.2.0 read plain batches through the HTTP route of one partition, and stored ones through Kafka's requests.
+//! Brokers of 0.2.0 read plain batches through the HTTP route of one partition, and stored ones
+//! through Kafka's requests.
 
 use super::{records, send};
 use crate::kafka::fetch::fetched;

@@ -1,4 +1,5 @@
-//! The routes of the API. Each handler's annotation gives its method and path, to both the router and the API description.
+//! The routes of the API. Each handler's annotation gives its method and path, to both the router
+//! and the API description.
 
 use super::serve::App;
 use super::{access, admin, backup, delayed, groups, ops, publish, read, redrive, work};

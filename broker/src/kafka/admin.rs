@@ -176,7 +176,8 @@ fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
     })
 }
 
-/// Returns the code and message for a failed change. `invalid` is the API's code for one that cannot be made as requested.
+/// Returns the code and message for a failed change. `invalid` is the API's code for one that
+/// cannot be made as requested.
 fn refused(error: &ServiceError, invalid: Code) -> Refused {
     let code = match (error.code(), error.0.status) {
         (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,

@@ -79,8 +79,8 @@ impl Conversation {
 }
 
 impl Kafka {
-    /// Waits, soon after the start, until the Kafka addresses of all live brokers are known: a client that learns of only one
-    /// broker cannot fail over.
+    /// Waits, soon after the start, until the Kafka addresses of all live brokers are known: a
+    /// client that learns of only one broker cannot fail over.
     pub(super) async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
             tokio::time::sleep(POLL_INTERVAL).await;

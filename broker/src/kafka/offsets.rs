@@ -1,4 +1,5 @@
-//! `ListOffsets` and `OffsetForLeaderEpoch`: where partitions, times and leader epochs begin and end.
+//! `ListOffsets` and `OffsetForLeaderEpoch`: where partitions, times and leader epochs begin and
+//! end.
 
 use super::fetch::{ResolvedPartition, check_epoch, epoch_number, place_in};
 use super::{Begun, Conversation, deferred, each, topic_code};

@@ -43,8 +43,8 @@ pub(super) struct Producing {
 }
 
 impl Producing {
-    /// Returns why a request with `acks=0` failed. It has no response, so only closing the connection makes the client refresh its
-    /// metadata.
+    /// Returns why a request with `acks=0` failed. It has no response, so only closing the
+    /// connection makes the client refresh its metadata.
     pub(super) fn failure(&self) -> Option<&String> {
         self.failure.get()
     }

@@ -45,7 +45,8 @@ impl Throttle {
         throttle_ms
     }
 
-    /// Returns the next request once the connection is not muted. Until then the request holds no memory.
+    /// Returns the next request once the connection is not muted. Until then the request holds no
+    /// memory.
     ///
     /// # Errors
     /// As [`Frames::next`].

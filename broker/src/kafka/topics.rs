@@ -241,7 +241,8 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), Refused> {
     if kind != OF_TOPIC {
-        // kafka-reassign-partitions removes the brokers' throttles after every move, whether or not there are any.
+        // kafka-reassign-partitions removes the brokers' throttles after every move, whether or not
+        // there are any.
         let changes_nothing =
             kind == OF_BROKER && extras.edits.values().all(|edit| *edit == Edit::Delete);
         let why = "only the settings of topics can be changed through Kafka's protocol";

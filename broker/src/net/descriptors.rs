@@ -1,4 +1,5 @@
-//! Divides the process's file descriptors among its listeners, so that connections cannot take those that storage needs.
+//! Divides the process's file descriptors among its listeners, so that connections cannot take
+//! those that storage needs.
 
 use crate::net::connection::Connection;
 use prometheus_client::metrics::counter::Counter;
@@ -43,8 +44,8 @@ pub(crate) enum Port {
 
 /// Decides which connections one listener keeps.
 ///
-/// Clients use the shared budget. All other connections use the listener's own reserve, where a new connection replaces the
-/// oldest, so that idle connections cannot lock out a probe or a peer.
+/// Clients use the shared budget. All other connections use the listener's own reserve, where a new
+/// connection replaces the oldest, so that idle connections cannot lock out a probe or a peer.
 pub(crate) struct Admission {
     port: Port,
     reserve: Arc<Semaphore>,
@@ -164,7 +165,8 @@ impl Budget {
         }
     }
 
-    /// The listeners get a quarter of the reserved descriptors. The rest is for storage and authenticated peers.
+    /// The listeners get a quarter of the reserved descriptors. The rest is for storage and
+    /// authenticated peers.
     fn reserve_of(&self, port: Port) -> usize {
         match port {
             Port::Peer => self.reserved.div_ceil(8),

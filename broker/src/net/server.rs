@@ -174,7 +174,8 @@ pub(crate) async fn accept(
     }
 }
 
-/// Limits for how long a client that reads nothing keeps its connection, and how much kernel memory it holds meanwhile.
+/// Limits for how long a client that reads nothing keeps its connection, and how much kernel memory
+/// it holds meanwhile.
 #[cfg(target_os = "linux")]
 fn limit_stalled_client(stream: &TcpStream) {
     // A socket that rejects these options still works.

@@ -1,5 +1,5 @@
-//! Changes to the cluster's metadata. Any broker accepts them, the controller decides, and the response comes once the change
-//! is committed and known to the broker that accepted it.
+//! Changes to the cluster's metadata. Any broker accepts them, the controller decides, and the
+//! response comes once the change is committed and known to the broker that accepted it.
 
 mod commands;
 mod empty;
@@ -75,7 +75,8 @@ impl Service {
         ))
     }
 
-    /// Returns the topic as a change would leave it, judging by this broker's image, and changes nothing.
+    /// Returns the topic as a change would leave it, judging by this broker's image, and changes
+    /// nothing.
     ///
     /// # Errors
     /// As [`Service::change`].
@@ -327,7 +328,8 @@ impl Service {
             .collect())
     }
 
-    /// Proposes changes as the controller. Sets `perhaps` if they may have been applied and can safely be proposed again.
+    /// Proposes changes as the controller. Sets `perhaps` if they may have been applied and can
+    /// safely be proposed again.
     async fn propose(
         &self,
         changes: &[Change],
@@ -386,7 +388,8 @@ impl Service {
     }
 }
 
-/// Returns the change that creates a topic. `place` is the part of the request that an invalid name is reported for.
+/// Returns the change that creates a topic. `place` is the part of the request that an invalid name
+/// is reported for.
 ///
 /// # Errors
 /// 422 for an invalid or reserved name.

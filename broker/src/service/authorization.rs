@@ -1,5 +1,5 @@
-//! The grants that each operation requires. Checks use the grants that this broker knows at that moment, and fail with 401 or 403,
-//! or with 503 while it cannot decide.
+//! The grants that each operation requires. Checks use the grants that this broker knows at that
+//! moment, and fail with 401 or 403, or with 503 while it cannot decide.
 
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
@@ -62,7 +62,8 @@ impl Context {
         }
     }
 
-    /// Requires `read` on a topic, and on the group if there is one. A request that waits calls this before each delivery.
+    /// Requires `read` on a topic, and on the group if there is one. A request that waits calls
+    /// this before each delivery.
     pub(super) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
         self.require(Action::Read, What::Topic(topic))?;
         group.map_or(Ok(()), |group| {
@@ -89,7 +90,8 @@ impl Context {
         Ok(self.principal.may_see(topic)?)
     }
 
-    /// Requires a permission on a topic other than `monitor`, which must not contribute to any change.
+    /// Requires a permission on a topic other than `monitor`, which must not contribute to any
+    /// change.
     pub(super) fn may_use_topic(&self, topic: &str) -> ServiceResult<()> {
         self.may_describe_topic(topic)?;
         let holds = |action| self.principal.holds(action, What::Topic(topic));

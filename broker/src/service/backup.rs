@@ -1,4 +1,5 @@
-//! Export and import for backups. The broker that the client reached authorizes a request and filters its response.
+//! Export and import for backups. The broker that the client reached authorizes a request and
+//! filters its response.
 
 pub(crate) mod delayed;
 pub(crate) mod progress;

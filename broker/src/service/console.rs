@@ -83,7 +83,8 @@ impl Service {
         })
     }
 
-    /// Returns the provider's URL for the browser, and the attempt that the browser must bring back.
+    /// Returns the provider's URL for the browser, and the attempt that the browser must bring
+    /// back.
     pub(crate) fn start_login(
         &self,
         provider: &str,

@@ -1,4 +1,5 @@
-//! Sends clients to other brokers while this one is cut off. [`pubsub_core::contact`] has the rules.
+//! Sends clients to other brokers while this one is cut off. [`pubsub_core::contact`] has the
+//! rules.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -13,7 +14,8 @@ impl Service {
         self.broker.ends().detached().borrow().clone()
     }
 
-    /// Returns whether this broker has lost contact with the controller or another live broker, or its disk is stalled.
+    /// Returns whether this broker has lost contact with the controller or another live broker, or
+    /// its disk is stalled.
     pub(crate) fn is_detached(&self) -> bool {
         self.detached().is_some()
     }
@@ -53,7 +55,8 @@ impl Service {
     /// Checks that a client of these partitions should stay with this broker.
     ///
     /// # Errors
-    /// 503. The connection then closes after its responses, because a load balancer chooses a broker per connection.
+    /// 503. The connection then closes after its responses, because a load balancer chooses a
+    ///      broker per connection.
     pub(crate) fn require_contact(
         &self,
         cx: &Context,

@@ -194,7 +194,8 @@ impl Service {
         }
     }
 
-    /// Makes an authorized change to a group, and writes its audit line even if the client disconnects.
+    /// Makes an authorized change to a group, and writes its audit line even if the client
+    /// disconnects.
     pub(super) async fn change_group(
         &self,
         cx: &Context,

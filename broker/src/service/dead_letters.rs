@@ -173,7 +173,8 @@ pub(crate) fn authorize(
     Err(ServiceError::new(ErrorCode::Forbidden, detail))
 }
 
-/// Returns a queue's settings and counts, and why its dead letters are blocked; `None` if its topic is gone.
+/// Returns a queue's settings and counts, and why its dead letters are blocked; `None` if its topic
+/// is gone.
 pub(super) fn work_status(
     service: &Service,
     image: &Image,
@@ -200,7 +201,8 @@ pub(super) fn work_status(
     Some(status)
 }
 
-/// Returns why a quota keeps a queue's dead-letter topic from being written or created, if one does.
+/// Returns why a quota keeps a queue's dead-letter topic from being written or created, if one
+/// does.
 fn over_quota(service: &Service, image: &Image, working_on: &WorkingOn) -> Option<String> {
     let source = image.topics.get(&working_on.topic)?;
     let to = match &working_on.settings.dead_letter_topic {

@@ -1,7 +1,8 @@
 //! Finding out whether a publish's idempotency key was used before, in any partition of its topic.
 //!
-//! The leader of a partition decides whether it appends. This search comes first because the earlier request may have gone to
-//! other partitions: with other record keys, with or without a delay, or before partitions were added.
+//! The leader of a partition decides whether it appends. This search comes first because the
+//! earlier request may have gone to other partitions: with other record keys, with or without a
+//! delay, or before partitions were added.
 
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
@@ -18,7 +19,8 @@ use pubsub_core::peer::Request;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one broker may take to respond, before the search starts again with the newest metadata.
+/// How long one broker may take to respond, before the search starts again with the newest
+/// metadata.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

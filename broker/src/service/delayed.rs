@@ -70,7 +70,8 @@ impl Service {
     /// Counts a topic's pending records, and returns up to `limit` of them from a position on.
     ///
     /// # Errors
-    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic, and while an older broker runs.
+    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic, and while an older broker
+    /// runs.
     pub(crate) async fn list_delayed(
         &self,
         cx: &Context,
@@ -200,11 +201,12 @@ impl Service {
         ))
     }
 
-    /// Cancels all pending records of a topic whose delivery has not begun, and returns their number.
+    /// Cancels all pending records of a topic whose delivery has not begun, and returns their
+    /// number.
     ///
     /// # Errors
-    /// 401, 403 or 404; `UNSUPPORTED` for an internal topic, and during an upgrade; 503 or 507 if nothing was cancelled; 504 if
-    /// some records may have been.
+    /// 401, 403 or 404; `UNSUPPORTED` for an internal topic, and during an upgrade; 503 or 507 if
+    /// nothing was cancelled; 504 if some records may have been.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the cancellation.
@@ -287,7 +289,8 @@ impl Service {
         )
     }
 
-    /// Returns the partitions of the internal topic, in order; none if the controller confirms that it does not exist.
+    /// Returns the partitions of the internal topic, in order; none if the controller confirms that
+    /// it does not exist.
     async fn delay_sources(&self) -> ServiceResult<Vec<TopicPartition>> {
         match self.topic(&SYSTEM, DELAY_TOPIC).await {
             Ok(topic) => (0..topic.partitions())

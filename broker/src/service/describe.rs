@@ -57,7 +57,8 @@ impl Service {
         }
     }
 
-    /// Describes a topic. With `ends`, it also asks for the offsets of partitions that this broker does not hold.
+    /// Describes a topic. With `ends`, it also asks for the offsets of partitions that this broker
+    /// does not hold.
     ///
     /// # Errors
     /// 403 or 404.

@@ -189,7 +189,8 @@ impl<'a> Reading<'a> {
 }
 
 impl Service {
-    /// Returns the memory to reserve for a read of these partitions: the size of their largest batch.
+    /// Returns the memory to reserve for a read of these partitions: the size of their largest
+    /// batch.
     pub(crate) fn read_bytes(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> usize {
         let Some(image) = self.broker.image() else {
             return READ_BYTES;

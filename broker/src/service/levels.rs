@@ -52,7 +52,8 @@ impl Service {
     }
 }
 
-/// Checks that all brokers can serve a request that stores nothing. It does not raise the level, which would prevent a rollback.
+/// Checks that all brokers can serve a request that stores nothing. It does not raise the level,
+/// which would prevent a rollback.
 ///
 /// # Errors
 /// `UNSUPPORTED` while an older broker runs.

@@ -168,7 +168,8 @@ impl Service {
         Ok(found.map(|located| (located, leader)))
     }
 
-    /// Returns a key's newest record in partitions that are led here. The caller has authorized the lookup.
+    /// Returns a key's newest record in partitions that are led here. The caller has authorized the
+    /// lookup.
     pub(super) async fn look_up_here(
         &self,
         topic: TopicId,
@@ -254,7 +255,8 @@ impl Service {
             })
     }
 
-    /// Returns a record that [`Service::look_up_here`] found, as a plain batch. The caller has reserved its memory.
+    /// Returns a record that [`Service::look_up_here`] found, as a plain batch. The caller has
+    /// reserved its memory.
     pub(super) async fn read_record_here(
         &self,
         at: TopicPartition,

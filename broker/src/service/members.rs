@@ -175,7 +175,8 @@ impl Service {
         }
     }
 
-    /// Joins the topics that exist, lets the coordinator assign their partitions, and returns the member's new generation.
+    /// Joins the topics that exist, lets the coordinator assign their partitions, and returns the
+    /// member's new generation.
     pub(crate) async fn join(
         &self,
         cx: &Context,
@@ -283,7 +284,8 @@ impl Service {
         Ok(())
     }
 
-    /// Commits the next offsets of partitions, and returns one result for each. In a transaction they stay pending until it ends.
+    /// Commits the next offsets of partitions, and returns one result for each. In a transaction
+    /// they stay pending until it ends.
     pub(crate) async fn commit_all(
         &self,
         cx: &Context,

@@ -1,4 +1,5 @@
-//! The broker's one memory budget, for the requests and responses of all protocols. Its rules are in [`pubsub_core::memory`].
+//! The broker's one memory budget, for the requests and responses of all protocols. Its rules are
+//! in [`pubsub_core::memory`].
 
 use crate::net::connection::Connection;
 use crate::service::error::ServiceError;
@@ -87,7 +88,8 @@ impl Memory {
         RequestLease(permit.ok().map(|permit| (share, permit)))
     }
 
-    /// Grows the lease of a request to `length` without waiting, and returns whether there was memory for it.
+    /// Grows the lease of a request to `length` without waiting, and returns whether there was
+    /// memory for it.
     pub(crate) fn try_grow(&self, lease: &mut RequestLease, length: usize) -> bool {
         let acquire = |share, bytes| {
             Arc::clone(self.share(share))
@@ -244,7 +246,8 @@ pub(crate) fn no_memory() -> ServiceError {
     ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
-/// The memory of a response, released when dropped. The default, for a response without records, holds none.
+/// The memory of a response, released when dropped. The default, for a response without records,
+/// holds none.
 #[derive(Default)]
 pub(crate) struct Lease(Option<Held>);
 

@@ -167,7 +167,8 @@ impl Service {
         }
     }
 
-    /// Returns the leader's log end; if the leader does not respond, the high watermark of an in-sync replica.
+    /// Returns the leader's log end; if the leader does not respond, the high watermark of an
+    /// in-sync replica.
     ///
     /// # Errors
     /// As [`Service::find_offset`].
@@ -227,7 +228,8 @@ impl Service {
         })
     }
 
-    /// Searches by the timestamps that Kafka clients see. As in Kafka, it may find a marker or an aborted record.
+    /// Searches by the timestamps that Kafka clients see. As in Kafka, it may find a marker or an
+    /// aborted record.
     ///
     /// # Errors
     /// 503 if the replica does not respond, 500 if it can't be read.
@@ -330,7 +332,8 @@ impl Service {
         view: &LeaderView,
         epoch: LeaderEpoch,
     ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
-        // A new leader's high watermark may be below what its predecessor delivered, which would look like a truncation.
+        // A new leader's high watermark may be below what its predecessor delivered, which would
+        // look like a truncation.
         let PartitionEnds {
             leader_epoch,
             log_start,

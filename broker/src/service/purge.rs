@@ -52,11 +52,12 @@ impl Service {
         self.purge_partitions(cx, topic, partitions, deadline).await
     }
 
-    /// Deletes all records of a topic or a partition, or those before an offset or a time. Unlike [`Service::purge`], which follows
-    /// Kafka, it accepts compacted topics.
+    /// Deletes all records of a topic or a partition, or those before an offset or a time. Unlike
+    /// [`Service::purge`], which follows Kafka, it accepts compacted topics.
     ///
     /// # Errors
-    /// As [`Service::purge`], but 503 during an upgrade; `TOPIC_OWNED`. If only some partitions were purged, the error is ambiguous.
+    /// As [`Service::purge`], but 503 during an upgrade; `TOPIC_OWNED`. If only some partitions
+    /// were purged, the error is ambiguous.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the deletion.

@@ -46,7 +46,8 @@ impl Service {
             .map_err(|_| unavailable("the plan could not be computed"))
     }
 
-    /// Returns the size of each partition's largest replica. Brokers that do not respond are left out.
+    /// Returns the size of each partition's largest replica. Brokers that do not respond are left
+    /// out.
     pub(crate) async fn partition_sizes(&self, image: &Image) -> Sizes {
         let others = image.brokers.iter().filter(|(id, entry)| {
             // An older broker would close the link.

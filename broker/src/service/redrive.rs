@@ -84,7 +84,8 @@ async fn run(
         topic,
         dead_letters,
     };
-    // A replica that lags, as after a failover, must not make a redrive end before the newest dead letters.
+    // A replica that lags, as after a failover, must not make a redrive end before the newest dead
+    // letters.
     let acknowledged = if after.is_none() {
         source.acknowledged_ends().await?
     } else {

@@ -210,7 +210,8 @@ impl Follower {
         Ok(Some(Event::Records(filled)))
     }
 
-    /// Ends a stream that would otherwise stay silent and report no lag, because this broker is cut off.
+    /// Ends a stream that would otherwise stay silent and report no lag, because this broker is cut
+    /// off.
     fn require_contact(&self) -> ServiceResult<()> {
         let placed = self
             .stream

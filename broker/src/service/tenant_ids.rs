@@ -1,4 +1,5 @@
-//! Translating the producer, consumer and publish ids of a caller that belongs to a tenant; see [`pubsub_core::tenancy`].
+//! Translating the producer, consumer and publish ids of a caller that belongs to a tenant; see
+//! [`pubsub_core::tenancy`].
 
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};

@@ -71,7 +71,8 @@ impl Service {
         is_enabled
     }
 
-    /// Starts a producer, or gives a running one a new epoch. Earlier producers with this id are fenced.
+    /// Starts a producer, or gives a running one a new epoch. Earlier producers with this id are
+    /// fenced.
     pub(crate) async fn init_producer(
         &self,
         cx: &Context,
@@ -165,7 +166,8 @@ impl Service {
         Ok(verified)
     }
 
-    /// Commits a group's offsets in the open transaction, after checking with the coordinator that the group belongs to it.
+    /// Commits a group's offsets in the open transaction, after checking with the coordinator that
+    /// the group belongs to it.
     pub(crate) async fn commit_in_transaction(
         &self,
         cx: &Context,

@@ -16,7 +16,8 @@ use std::ops::Range;
 /// Stands for "not encrypted" in the table `segment_seal`.
 pub(super) const PLAINTEXT: i64 = 0;
 
-/// Consecutive batches of one replica in one segment. The row id of a batch is `first_row` plus its distance from `start`.
+/// Consecutive batches of one replica in one segment. The row id of a batch is `first_row` plus its
+/// distance from `start`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) part: i64,
@@ -154,7 +155,8 @@ pub(super) fn end_of(sql: &Connection, part: i64) -> rusqlite::Result<Option<Off
         .optional()
 }
 
-/// Returns up to `limit` extents in a segment, without those of deleted replicas, sorted by replica and offset.
+/// Returns up to `limit` extents in a segment, without those of deleted replicas, sorted by replica
+/// and offset.
 pub(super) fn extents_in(
     sql: &Connection,
     segment: i64,

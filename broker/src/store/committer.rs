@@ -1,4 +1,5 @@
-//! The write connection of `pubsub.sqlite`, which is the only commit point. The writer and the rewriter take turns with it.
+//! The write connection of `pubsub.sqlite`, which is the only commit point. The writer and the
+//! rewriter take turns with it.
 
 use super::append::Appender;
 use super::checkpoint::{self, LogKeeper};

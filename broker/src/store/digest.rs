@@ -1,11 +1,13 @@
 //! Checksums of rows, and the digest of a whole file. SQLite has neither.
 //!
-//! A file's *digest* is the XOR of the hashes of its rows, and each commit stores it. It reveals a changed, missing or outdated row,
-//! but only to a reader of all rows. So rows that a running broker reads one at a time also have a *checksum*, and those that
-//! it reads for one replica are compared with a digest in memory.
+//! A file's *digest* is the XOR of the hashes of its rows, and each commit stores it. It reveals a
+//! changed, missing or outdated row, but only to a reader of all rows. So rows that a running
+//! broker reads one at a time also have a *checksum*, and those that it reads for one replica are
+//! compared with a digest in memory.
 //!
-//! Temporary triggers keep the digest up to date, so no statement can forget to. They remove the hash of the row that they find, so
-//! overwriting or deleting a corrupt row does not hide the corruption.
+//! Temporary triggers keep the digest up to date, so no statement can forget to. They remove the
+//! hash of the row that they find, so overwriting or deleting a corrupt row does not hide the
+//! corruption.
 
 use super::error::corrupt;
 use rusqlite::functions::{Context, FunctionFlags};
@@ -55,7 +57,8 @@ fn checksum<'a>(values: impl IntoIterator<Item = ValueRef<'a>>) -> i64 {
     hash(values) >> 32
 }
 
-/// Defines the SQL functions `checksum(values…)`, and `toggle(digest, values…)`, which adds or removes a row.
+/// Defines the SQL functions `checksum(values…)`, and `toggle(digest, values…)`, which adds or
+/// removes a row.
 pub(super) fn define_functions(sql: &Connection) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     sql.create_scalar_function("checksum", -1, flags, |call: &mut Context<'_>| {
@@ -121,7 +124,8 @@ pub(super) fn verify_pages(sql: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Makes a connection keep `temp.tracked.digest` up to date, starting from the tables' current `digest`.
+/// Makes a connection keep `temp.tracked.digest` up to date, starting from the tables' current
+/// `digest`.
 pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite::Result<()> {
     // Without the pragma, no trigger fires for the row that `INSERT OR REPLACE` deletes.
     sql.execute_batch("PRAGMA recursive_triggers=ON; CREATE TEMP TABLE tracked(digest INTEGER)")?;
@@ -155,7 +159,8 @@ pub(super) fn tracked(sql: &Connection) -> rusqlite::Result<i64> {
         .query_row([], |row| row.get(0))
 }
 
-/// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must be verified, and never get an `UPDATE`.
+/// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must be
+/// verified, and never get an `UPDATE`.
 pub(super) fn track_replicas(sql: &Connection, tables: &Tables) -> rusqlite::Result<()> {
     // SQL has no XOR.
     const MERGE: &str = "ON CONFLICT DO UPDATE SET digest = (digest | excluded.digest) & ~(digest & excluded.digest)";

@@ -28,14 +28,13 @@ pub enum StoreError {
         /// The check that failed.
         detail: String,
     },
-    /// A segment that was being appended to is corrupt. It is closed, so that the next attempt uses a new one.
+    /// A segment that was being appended to is corrupt. It is closed, so that the next attempt uses
+    /// a new one.
     #[error("segment {0} is corrupt")]
     CorruptSegment(i64, #[source] rusqlite::Error),
     /// This broker stores no replica of the partition.
     #[error("no replica of {partition} is stored here")]
-    UnknownPartition {
-        partition: TopicPartition,
-    },
+    UnknownPartition { partition: TopicPartition },
     /// A write conflicts with the stored log, and none of it was applied. This is fatal, because
     /// memory and disk disagree.
     #[error("a write to {partition} conflicts with the stored log: {detail}")]
@@ -156,9 +155,7 @@ pub enum OpenError {
     },
     /// The file is not a Pubsub file.
     #[error("{path} was not created by this program: move it away, or use another data directory")]
-    NotOurs {
-        path: PathBuf,
-    },
+    NotOurs { path: PathBuf },
     /// The file was written by a newer version.
     #[error(
         "{path} has schema {found}, but this version supports up to {known}: run the newer Pubsub version \
@@ -243,7 +240,8 @@ impl OpenError {
         }
     }
 
-    /// Returns whether a file is corrupt, missing or outdated, provided that the directory is known to be a broker's volume.
+    /// Returns whether a file is corrupt, missing or outdated, provided that the directory is known
+    /// to be a broker's volume.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(
             self,

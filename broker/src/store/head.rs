@@ -40,7 +40,8 @@ pub(super) struct DeadRow {
 
 impl HeadRow {
     fn new(id: i64, part: i64, row: Row, producers: Box<[u8]>) -> Self {
-        // The data and its CRC are left out: they verify each other, and another replica can repair them.
+        // The data and its CRC are left out: they verify each other, and another replica can repair
+        // them.
         let numbers = [
             id,
             part,

@@ -540,7 +540,8 @@ fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Rang
     ranges
 }
 
-/// Divides the offsets below `end` into ranges of about [`CHUNK_BYTES`], given the sizes of consecutive pieces.
+/// Divides the offsets below `end` into ranges of about [`CHUNK_BYTES`], given the sizes of
+/// consecutive pieces.
 fn chunks(end: Offset, pieces: impl Iterator<Item = (Range<Offset>, u64)>) -> Vec<Range<Offset>> {
     let (mut bounds, mut pending) = (vec![0], 0);
     for (range, bytes) in pieces {

@@ -23,7 +23,8 @@ use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
 
-/// Identifies the file's format and the key of its hashes. Changing it makes brokers rebuild their indexes.
+/// Identifies the file's format and the key of its hashes. Changing it makes brokers rebuild their
+/// indexes.
 const FORMAT: &[u8] = b"key index 2";
 /// An index that lags by at most this many offsets may use the extra memory that is withheld from
 /// indexes being rebuilt.
@@ -55,7 +56,8 @@ struct Log {
     unsaved: BTreeMap<Hash, Entry>,
     /// The store's count of truncations when the index was last compared with the log.
     verified: Option<u64>,
-    /// Compaction has removed the tombstones below this offset, and the file still has their entries.
+    /// Compaction has removed the tombstones below this offset, and the file still has their
+    /// entries.
     tombstones_end: Option<Offset>,
     /// The file has no entries below this offset.
     swept_start: Offset,

@@ -201,7 +201,8 @@ impl Store {
         Ok(added.await.unwrap_or(Err(StoreError::Closed))?)
     }
 
-    /// Reads the record of an entry, and compares its key. Returns `None` if the record was deleted.
+    /// Reads the record of an entry, and compares its key. Returns `None` if the record was
+    /// deleted.
     async fn locate(
         &self,
         partition: TopicPartition,

@@ -1,4 +1,5 @@
-//! The accepted metadata image in `meta.sqlite`: a row for each topic, and a frame with all the rest.
+//! The accepted metadata image in `meta.sqlite`: a row for each topic, and a frame with all the
+//! rest.
 
 use super::numbers::signed;
 use super::{OpenError, StoreError};

@@ -75,7 +75,8 @@ fn open_locked(
         .map_err(|source| OpenError::sqlite(&paths.records, source))?;
     let shared = Arc::new(shared);
     let readers = Readers::open(Arc::clone(&shared))?;
-    // Without a current key, records stay encrypted with an old one, and their keys must stay secret too.
+    // Without a current key, records stay encrypted with an old one, and their keys must stay
+    // secret too.
     let index_key = config.key.as_ref().or(config.keys_old.first());
     let key_index = Arc::new(KeyIndex::open(&paths, hard.storage_id, index_key));
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;

@@ -17,7 +17,8 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 const COUNTED_EXTENTS_MAX: usize = 32;
 
 impl Store {
-    /// Searches these offsets by the timestamps that Kafka clients see. It reads only the extents whose timestamps can match.
+    /// Searches these offsets by the timestamps that Kafka clients see. It reads only the extents
+    /// whose timestamps can match.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -183,7 +184,8 @@ fn span(
         TimeQuery::Greatest => in_head.as_ref().map_or(0, |(ms, _)| *ms),
     };
 
-    // The extents are filtered here and not in SQL, because a corrupt or missing one must not be skipped.
+    // The extents are filtered here and not in SQL, because a corrupt or missing one must not be
+    // skipped.
     let log_start = || {
         shared
             .part(partition)

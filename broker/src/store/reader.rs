@@ -1,5 +1,5 @@
-//! Reading: a few read-only connections on blocking threads. None holds a snapshot of `pubsub.sqlite` for longer than a query, so
-//! that the write-ahead log can be restarted.
+//! Reading: a few read-only connections on blocking threads. None holds a snapshot of
+//! `pubsub.sqlite` for longer than a query, so that the write-ahead log can be restarted.
 
 use super::error::{OpenError, StoreError};
 use super::row::Row;

@@ -1,4 +1,5 @@
-//! The receipts of publishes with an idempotency key: one table for all replicas, in the order of arrival.
+//! The receipts of publishes with an idempotency key: one table for all replicas, in the order of
+//! arrival.
 //!
 //! They are encrypted like batches, because a hash would confirm a guessed key or value.
 

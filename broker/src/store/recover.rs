@@ -154,7 +154,8 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> rusqlite::Result<Ve
     shared.logs().iter().map(replica).collect()
 }
 
-/// Checks that the extents and the head reach from the log start to the log end without a gap, and that their sizes add up.
+/// Checks that the extents and the head reach from the log start to the log end without a gap, and
+/// that their sizes add up.
 fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(), StoreError> {
     let misfit = |detail: String| Err(StoreError::Misfit { partition, detail });
     let (log_start, log_end) = (log.part.log_start, log.part.log_end);

@@ -229,7 +229,8 @@ impl Store {
         Ok(Some(piece))
     }
 
-    /// Returns the extent that holds an offset, and the log start. A batch in the head is moved into a segment first.
+    /// Returns the extent that holds an offset, and the log start. A batch in the head is moved
+    /// into a segment first.
     async fn extent_with(
         &self,
         partition: TopicPartition,

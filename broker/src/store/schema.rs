@@ -139,7 +139,8 @@ CREATE TABLE transaction_batch(part INTEGER NOT NULL, base_offset INTEGER NOT NU
 /// Adds checksums. [`checksums::add_to_records`] does the work.
 const RECORDS_8: &str = "";
 
-/// A segment. The broker finds batches by their ids alone; the column `base_offset` is for the views.
+/// A segment. The broker finds batches by their ids alone; the column `base_offset` is for the
+/// views.
 const SEGMENT_1: &str = "
 CREATE TABLE volume(storage_id BLOB NOT NULL, segment INTEGER NOT NULL);
 CREATE TABLE part(id INTEGER PRIMARY KEY, topic_id BLOB NOT NULL, no INTEGER NOT NULL, topic TEXT NOT NULL);
@@ -393,7 +394,8 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;",
     )?;
-    // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is reported.
+    // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is
+    // reported.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
         // A file system without shared memory can't support a write-ahead log, and without one,
@@ -412,7 +414,8 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     prepare_once(connection)
 }
 
-/// Makes a sync flush the drive's cache on macOS, where `fsync` alone does not. Other systems ignore the setting.
+/// Makes a sync flush the drive's cache on macOS, where `fsync` alone does not. Other systems
+/// ignore the setting.
 fn enable_full_syncs(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA fullfsync=ON")
 }

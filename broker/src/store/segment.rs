@@ -113,7 +113,8 @@ impl Segments {
         }
     }
 
-    /// Creates a segment's empty journal, and syncs the directory. SQLite would do both, but it ignores a failure of that sync.
+    /// Creates a segment's empty journal, and syncs the directory. SQLite would do both, but it
+    /// ignores a failure of that sync.
     pub(super) fn create_journal(&self, id: i64) -> rusqlite::Result<()> {
         let created = std::fs::File::options()
             .create(true)
@@ -124,7 +125,8 @@ impl Segments {
             .map_err(|error| io_error(&error))
     }
 
-    /// Deletes a segment that has no extents. Its space is free once the readers that have it open are done.
+    /// Deletes a segment that has no extents. Its space is free once the readers that have it open
+    /// are done.
     pub(super) fn delete(&self, id: i64) -> std::io::Result<()> {
         // Delete the file first, because it could be torn without its journal.
         for path in [self.paths.segment(id), self.paths.segment_journal(id)] {
@@ -215,7 +217,8 @@ impl Segments {
         if holder.first().is_none_or(|row| row.header.base != at) {
             return Ok(None);
         }
-        // An extent of a migrated file may have gigabytes, so only the shorter side is read, and a long one is estimated.
+        // An extent of a migrated file may have gigabytes, so only the shorter side is read, and a
+        // long one is estimated.
         let reads_left = at - extent.start <= extent.end - at;
         let side = if reads_left {
             extent.start..at

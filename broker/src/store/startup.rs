@@ -88,7 +88,8 @@ pub(super) fn load(
     Ok((shared, found))
 }
 
-/// Shrinks `pubsub.sqlite`. Its free pages and dead rows still hold records, unencrypted or under an earlier key.
+/// Shrinks `pubsub.sqlite`. Its free pages and dead rows still hold records, unencrypted or under
+/// an earlier key.
 fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
     let (transaction, mut head) = (records.unchecked_transaction()?, found.head);
     found
@@ -202,7 +203,8 @@ impl Launch {
     }
 }
 
-/// Runs the writer, then stops the rewriter and closes the files. Returns the failure of whichever failed first.
+/// Runs the writer, then stops the rewriter and closes the files. Returns the failure of whichever
+/// failed first.
 fn supervise(
     writer: Writer,
     queue: mpsc::Receiver<Job>,

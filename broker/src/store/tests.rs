@@ -43,7 +43,8 @@ const C: TopicPartition = TopicPartition {
     topic: TopicId(Uuid::from_u128(0xc)),
     partition: 0,
 };
-/// With segments of this size, the head is flushed at 64 KiB, and commits of 8 KiB always bypass it.
+/// With segments of this size, the head is flushed at 64 KiB, and commits of 8 KiB always bypass
+/// it.
 const SMALL: u64 = 128 << 10;
 const KEY_1: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const KEY_2: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";

@@ -1,4 +1,5 @@
-//! One transaction of `pubsub.sqlite`. It works on drafts of the logs, which replace those in memory only after the commit.
+//! One transaction of `pubsub.sqlite`. It works on drafts of the logs, which replace those in
+//! memory only after the commit.
 
 use super::append::{Appender, Run};
 use super::catalog::{self, Extent};

@@ -209,7 +209,8 @@ fn network_file_system(magic: i128) -> Option<&'static str> {
     }
 }
 
-/// Returns the name of a network file system on macOS, which identifies file systems by name and not by number.
+/// Returns the name of a network file system on macOS, which identifies file systems by name and
+/// not by number.
 #[cfg(target_os = "macos")]
 fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'static str> {
     let padded = file_system.f_fstypename.map(i8::cast_unsigned);
@@ -302,7 +303,8 @@ pub(crate) struct Space {
 /// The default free-space threshold for rejecting records is 5 % of the file system, but at least
 /// this many bytes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The last part of the reserve, which not even group state may use: deletions and the metadata need it.
+/// The last part of the reserve, which not even group state may use: deletions and the metadata
+/// need it.
 const RESERVE_KEPT_BYTES: u64 = 16 << 20;
 
 impl Space {

@@ -238,7 +238,8 @@ fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> O
     batch.build(0, Default::default(), 0).ok()
 }
 
-/// Reads a removed record's key from the record that replaced it, if that is known and the key is text.
+/// Reads a removed record's key from the record that replaced it, if that is known and the key is
+/// text.
 async fn key_at(reading: &Reading<'_>, dead_letter: &DeadLetter) -> Option<String> {
     let cursor = Cursor::new(dead_letter.place, dead_letter.successor?);
     let page = reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?;

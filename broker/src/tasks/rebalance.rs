@@ -1,4 +1,5 @@
-//! Plans rebalances while this broker is the controller. Planning takes too long for the thread that sends heartbeats.
+//! Plans rebalances while this broker is the controller. Planning takes too long for the thread
+//! that sends heartbeats.
 
 use crate::service::Service;
 use anyhow::Context;

@@ -180,7 +180,8 @@ fn escalate(
         tracing::error!(topic, %partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
     }
 
-    // No follower can get past a batch that only its leader had, so nothing more would be committed. The next leader truncates it.
+    // No follower can get past a batch that only its leader had, so nothing more would be
+    // committed. The next leader truncates it.
     let is_uncommitted = broker
         .online_view(partition)
         .is_some_and(|view| view.role == Role::Leader && offset >= view.high_watermark);

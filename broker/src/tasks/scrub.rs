@@ -1,4 +1,5 @@
-//! Reads all stored data within a period, so that corruption is found while other replicas are still intact.
+//! Reads all stored data within a period, so that corruption is found while other replicas are
+//! still intact.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Store, StoreError};
@@ -14,7 +15,8 @@ const CATALOG_PERIOD: Duration = Duration::from_secs(600);
 /// The minimum scrub rate. Without it, a small volume would be spread over the whole period, and
 /// the broker may not run for that long.
 const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
-/// Each step is followed by a pause of at least this many times its duration, so a busy disk slows the scrubber down.
+/// Each step is followed by a pause of at least this many times its duration, so a busy disk slows
+/// the scrubber down.
 const PAUSE_FACTOR: u32 = 9;
 
 /// Scrubs until cancelled.

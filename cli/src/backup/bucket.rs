@@ -229,7 +229,8 @@ impl Bucket {
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                // Garage reports a missing key in a bulk deletion as an error, which the library does not classify.
+                // Garage reports a missing key in a bulk deletion as an error, which the library
+                // does not classify.
                 Err(error) if error.to_string().contains("NoSuchKey") => {}
                 Err(error) => return Err(self.failure("delete from", folder, &error)),
             }

@@ -280,7 +280,8 @@ impl Span {
             if batch.end_offset() <= self.next || self.next >= self.end {
                 continue;
             }
-            // Compaction removed a record because of a newer one, which must be saved too or the key would be lost.
+            // Compaction removed a record because of a newer one, which must be saved too or the
+            // key would be lost.
             if batch.base_offset() > self.next || batch.is_sparse() {
                 self.end = self.end.max(page.high_watermark);
             }

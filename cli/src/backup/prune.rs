@@ -80,7 +80,8 @@ async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
     // an owner that the passes can find.
     let mut chunks = bucket.list(DATA).await?;
     let mut seen = BTreeSet::new();
-    // References move between checkpoints and manifests, so only a pass that finds nothing new has seen them all.
+    // References move between checkpoints and manifests, so only a pass that finds nothing new has
+    // seen them all.
     for pass in 0..PASSES_MAX {
         let before = seen.len();
         for folder in [RUNS, BACKUPS] {

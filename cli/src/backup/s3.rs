@@ -37,7 +37,8 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "use a duration such as 12h or 30d".to_owned())
 }
 
-/// Returns the bucket and the prefix of an `s3://` URL, or `None` for a directory. Errors omit the URL, which may hold a password.
+/// Returns the bucket and the prefix of an `s3://` URL, or `None` for a directory. Errors omit the
+/// URL, which may hold a password.
 pub(super) fn parse(
     location: &Path,
 ) -> Result<Option<(String, object_store::path::Path)>, Failure> {

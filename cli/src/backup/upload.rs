@@ -145,7 +145,8 @@ pub(super) struct Upload<'a> {
     data: Listing,
     checkpoint: RefCell<Checkpoint>,
     changed: Cell<bool>,
-    /// When the last checkpoint was sent. Not an `Instant`, which stands still while the machine is suspended.
+    /// When the last checkpoint was sent. Not an `Instant`, which stands still while the machine is
+    /// suspended.
     renewed: Cell<SystemTime>,
     objects: Cell<u64>,
     /// Bytes of the chunks that this run has uploaded.

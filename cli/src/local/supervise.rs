@@ -22,10 +22,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) enum ChildEvent {
     /// The child was started.
-    Started {
-        name: String,
-        pid: u32,
-    },
+    Started { name: String, pid: u32 },
     /// The child exited unexpectedly.
     Died {
         name: String,
@@ -37,10 +34,7 @@ pub(crate) enum ChildEvent {
         restarts: bool,
     },
     /// The child could not be started.
-    Broken {
-        name: String,
-        reason: String,
-    },
+    Broken { name: String, reason: String },
 }
 
 /// The settings for running child processes.

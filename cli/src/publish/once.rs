@@ -1,4 +1,5 @@
-//! `pubsub publish --idempotency-key`: the whole input is one request, which the brokers store once.
+//! `pubsub publish --idempotency-key`: the whole input is one request, which the brokers store
+//! once.
 
 use super::failure_at;
 use super::lines::{Bad, Line, Lines};

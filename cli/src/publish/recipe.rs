@@ -83,7 +83,8 @@ pub(super) struct Recipe {
     pub(super) trace: Option<TraceContext>,
 }
 
-/// Returns the trace context in the environment. An invalid one is ignored, as the specification requires.
+/// Returns the trace context in the environment. An invalid one is ignored, as the specification
+/// requires.
 pub(super) fn inherited_trace() -> Option<TraceContext> {
     TraceContext::new(
         &std::env::var("TRACEPARENT").ok()?,

@@ -1,4 +1,5 @@
-//! Restores everything besides records: consumers' progress, queue settings, delayed records, grants and tenants.
+//! Restores everything besides records: consumers' progress, queue settings, delayed records,
+//! grants and tenants.
 
 use super::fill::moved;
 use crate::backup::{Failures, Origin, SavedFile, SavedGroup, SavedTopic};

@@ -1,5 +1,5 @@
-//! The Kafka form of records, which `--format json` prints so that `pubsub publish --records` can make exact copies. Polls return
-//! only the plain form, so it is read from the stored batches.
+//! The Kafka form of records, which `--format json` prints so that `pubsub publish --records` can
+//! make exact copies. Polls return only the plain form, so it is read from the stored batches.
 
 use super::PAUSE;
 use crate::exit::Failure;

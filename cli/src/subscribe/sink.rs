@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 
-/// A write of this size to a pipe is atomic, so the count of written bytes is exact even while the next write blocks.
+/// A write of this size to a pipe is atomic, so the count of written bytes is exact even while the
+/// next write blocks.
 const PIPE_WRITE_BYTES: usize = 4_096;
 
 /// Where a record ends in the output.

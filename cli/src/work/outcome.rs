@@ -19,7 +19,8 @@ pub(super) enum Outcome {
 /// Additional information from an endpoint's response that accompanies an [`Outcome`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
-    /// The start of the response body. It is stored with the reason but not logged, because it may quote the record.
+    /// The start of the response body. It is stored with the reason but not logged, because it may
+    /// quote the record.
     pub(super) excerpt: String,
     /// The delay before the record's next attempt.
     pub(super) retry_after: Option<Duration>,

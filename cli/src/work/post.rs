@@ -21,12 +21,15 @@ use std::time::{Duration, Instant, SystemTime};
 /// The default time limit of a request.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Shorter than the keep-alive timeouts of common servers: a request that races with the server's close would use up an attempt.
+/// Shorter than the keep-alive timeouts of common servers: a request that races with the server's
+/// close would use up an attempt.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The status decides the outcome. The body is read only for the reason and to reuse the connection, within these limits.
+/// The status decides the outcome. The body is read only for the reason and to reuse the
+/// connection, within these limits.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// While the endpoint is failing, a worker pauses for as long as the failure has lasted, within these bounds.
+/// While the endpoint is failing, a worker pauses for as long as the failure has lasted, within
+/// these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The longest pause that `Retry-After` can impose on other records.

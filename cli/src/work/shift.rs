@@ -129,7 +129,8 @@ impl<'a> Shift<'a> {
         self.broke.notify_one();
     }
 
-    /// Stops running commands at the second signal or at the end of the grace period, and returns at the next signal.
+    /// Stops running commands at the second signal or at the end of the grace period, and returns
+    /// at the next signal.
     async fn hurried(&self) {
         self.interrupted.notified().await;
         // A timeout and a signal mean the same here.

@@ -1,4 +1,5 @@
-//! Publishing with an idempotency key, which makes a repeat harmless even if another process sends it.
+//! Publishing with an idempotency key, which makes a repeat harmless even if another process sends
+//! it.
 
 use super::{Delivery, Producer, PublishError};
 use crate::record::{Bodies, NewRecord};
@@ -93,7 +94,8 @@ impl Producer {
         for record in records {
             self.check(record, begun).await?;
         }
-        // The broker chooses the partitions, so that they are the same for every sender of the request.
+        // The broker chooses the partitions, so that they are the same for every sender of the
+        // request.
         let request = Self {
             lanes: None,
             ..self.clone()

@@ -51,7 +51,8 @@ impl Span {
         (span, records)
     }
 
-    /// Gives a record that will be sent in a batch its own span, because a batch mixes the records of many traces.
+    /// Gives a record that will be sent in a batch its own span, because a batch mixes the records
+    /// of many traces.
     pub(crate) fn create(topic: &str, record: NewRecord) -> NewRecord {
         if own_context(&record).is_some() {
             return record;

@@ -10,7 +10,8 @@ use pubsub_core::ids::ClusterId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Brokers before 0.3.0 do not check the cluster id of a request, so their addresses are verified again after this idle time.
+/// Brokers before 0.3.0 do not check the cluster id of a request, so their addresses are verified
+/// again after this idle time.
 const VERIFIED_FOR: Duration = Duration::from_secs(5);
 /// How often the list of brokers is fetched, because brokers are added and replaced.
 const DISCOVER_EVERY: Duration = Duration::from_secs(300);
@@ -76,8 +77,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the state for one advertised address, if the cluster id is known. Its requests name the cluster, but it is not
-    /// verified first: a broker that is being diagnosed may be unable to list the others.
+    /// Returns the state for one advertised address, if the cluster id is known. Its requests name
+    /// the cluster, but it is not verified first: a broker that is being diagnosed may be unable to
+    /// list the others.
     pub(super) fn at_advertised(&self, url: &str) -> Option<Self> {
         let id = self
             .identity

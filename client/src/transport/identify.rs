@@ -1,4 +1,5 @@
-//! Discovers the other brokers, and keeps requests away from addresses that lead to another cluster.
+//! Discovers the other brokers, and keeps requests away from addresses that lead to another
+//! cluster.
 
 use super::cluster::{Identity, Trust};
 use super::{Failure, Reach, Request, Transport, Verdict, lost, problem_of, read_body};

@@ -46,7 +46,8 @@ impl Failed {
         Self::permanent(reason)
     }
 
-    /// Releases the record without counting the attempt. It is redelivered immediately, possibly to another worker.
+    /// Releases the record without counting the attempt. It is redelivered immediately, possibly to
+    /// another worker.
     pub fn release(reason: impl Display) -> Self {
         Self {
             then: Then::GiveBack,
@@ -59,10 +60,12 @@ impl Failed {
         Self::release(reason)
     }
 
-    /// Makes the worker report this failure, and then wait before it replaces the record with another one. Other running
-    /// handlers are not affected. Use it when the next record would fail too, for example because a database is down.
+    /// Makes the worker report this failure, and then wait before it replaces the record with
+    /// another one. Other running handlers are not affected. Use it when the next record would fail
+    /// too, for example because a database is down.
     ///
-    /// A call that releases its record and pauses does not count toward [`super::WorkConfig::calls_max`].
+    /// A call that releases its record and pauses does not count toward
+    /// [`super::WorkConfig::calls_max`].
     #[must_use]
     pub fn with_pause(self, pause: Duration) -> Self {
         Self { pause, ..self }

@@ -15,7 +15,8 @@ const USUAL_AUDIENCES: [&str; 2] = [
 
 /// What the operator knows about service accounts: the body of `PUT /admin/account-keys`.
 ///
-/// The image holds it as plain JSON, which older brokers store unchanged, so it needs no feature level.
+/// The image holds it as plain JSON, which older brokers store unchanged, so it needs no feature
+/// level.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -72,8 +73,9 @@ impl AccountToken {
 }
 
 impl AccountKeys {
-    /// Returns whether the account `namespace/name` for which a token was issued has been deleted. A token that is newer than
-    /// the list may belong to an account that is newer too, and is not revoked.
+    /// Returns whether the account `namespace/name` for which a token was issued has been deleted.
+    /// A token that is newer than the list may belong to an account that is newer too, and is not
+    /// revoked.
     pub fn revokes(&self, account: &str, token: &AccountToken) -> bool {
         let listed = account
             .split_once('/')
@@ -96,7 +98,8 @@ pub struct AccountPolicy {
 }
 
 impl AccountPolicy {
-    /// Returns the accepted issuers. If there are none, as with an older operator, the signature alone identifies the cluster.
+    /// Returns the accepted issuers. If there are none, as with an older operator, the signature
+    /// alone identifies the cluster.
     pub fn issuers<'a>(&'a self, supplied: &'a AccountKeys) -> &'a [String] {
         if self.issuers.is_empty() {
             &supplied.issuers

@@ -259,7 +259,8 @@ mod tests {
                 .filter(|batch| batch.base_offset() >= self.start)
         }
 
-        /// Backs up as the command does, but stops after `chunks_max` chunks. Returns the bytes uploaded.
+        /// Backs up as the command does, but stops after `chunks_max` chunks. Returns the bytes
+        /// uploaded.
         fn back_up(&mut self, chunks_max: usize) -> usize {
             let known = self
                 .uploaded

@@ -6,7 +6,8 @@ use super::image::{Image, Op};
 use crate::backup::BACKUP_LEVEL;
 use crate::ids::TopicId;
 
-/// Returns the operation that records a backup. An earlier time replaces a later one, so that a wrong clock does no lasting harm.
+/// Returns the operation that records a backup. An earlier time replaces a later one, so that a
+/// wrong clock does no lasting harm.
 pub(super) fn record(image: &Image, at_ms: i64) -> Result<Change, Refusal> {
     if image.feature_level < BACKUP_LEVEL {
         let detail =

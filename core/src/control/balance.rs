@@ -1,6 +1,8 @@
-//! Returning leadership to preferred replicas, so that restarts do not leave one broker leading everything.
+//! Returning leadership to preferred replicas, so that restarts do not leave one broker leading
+//! everything.
 //!
-//! Partitions return in groups, one group at a time. A return is optional, so it is postponed if it could fail a publish.
+//! Partitions return in groups, one group at a time. A return is optional, so it is postponed if it
+//! could fail a publish.
 
 use super::change::{changed, lead, size};
 use super::handover::{Handovers, Readiness};
@@ -28,7 +30,8 @@ pub(super) struct Balance {
 }
 
 impl Balance {
-    /// Returns the operations that are due. `stable` brokers have been healthy for long enough to lead again.
+    /// Returns the operations that are due. `stable` brokers have been healthy for long enough to
+    /// lead again.
     pub(super) fn step(
         &mut self,
         now: Mono,
@@ -94,7 +97,8 @@ impl Balance {
     }
 }
 
-/// Returns the operation that makes the preferred replica the leader, if it is fit to lead and does not lead yet.
+/// Returns the operation that makes the preferred replica the leader, if it is fit to lead and does
+/// not lead yet.
 fn to_preferred(
     image: &Image,
     partition: TopicPartition,

@@ -34,7 +34,8 @@ pub enum BootstrapObstacle {
 }
 
 impl Control {
-    /// Postpones bootstrapping until [`super::Input::Discovery`]. If discovery responds, a sole founder waits `delay_ms` longer.
+    /// Postpones bootstrapping until [`super::Input::Discovery`]. If discovery responds, a sole
+    /// founder waits `delay_ms` longer.
     pub fn await_discovery(&mut self, delay_ms: Mono) {
         self.bootstrap.awaits_discovery = true;
         self.bootstrap.delay = delay_ms;
@@ -52,7 +53,8 @@ impl Control {
             match self.bootstrap.responses.get(&id) {
                 Some(Membership::InCluster) => return Some(BootstrapObstacle::ClusterExists(id)),
                 Some(Membership::Empty) => {}
-                // Several empty founders are evidence of a new cluster, and discovery still lists brokers that were removed.
+                // Several empty founders are evidence of a new cluster, and discovery still lists
+                // brokers that were removed.
                 Some(Membership::Pending { since })
                     if !is_sole_founder && now >= since + self.timing.settle => {}
                 Some(Membership::Pending { .. }) | None => silent = silent.or(Some(id)),
@@ -84,7 +86,8 @@ impl Control {
         }
     }
 
-    /// Sends an empty founder's ELECTION to the remaining brokers too. Every release responds with its cluster id.
+    /// Sends an empty founder's ELECTION to the remaining brokers too. Every release responds with
+    /// its cluster id.
     pub(super) fn ask_non_founders(&mut self, now: Mono, election: &Message) {
         if !self.may_found() {
             return;

@@ -272,7 +272,8 @@ impl Control {
         }
     }
 
-    /// Returns whether too few voters responded to the last probe. A new cluster needs all of them, and later a majority is enough.
+    /// Returns whether too few voters responded to the last probe. A new cluster needs all of them,
+    /// and later a majority is enough.
     fn probe_lacked_responses(&self) -> bool {
         if self.may_found() {
             self.election.probe_timed_out

@@ -17,7 +17,8 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// Takes the log ends of the replicas that are not in sync, and returns whether to keep waiting for them.
+    /// Takes the log ends of the replicas that are not in sync, and returns whether to keep waiting
+    /// for them.
     pub fn waits(&mut self, now: Mono, log_ends: BTreeMap<TopicPartition, Offset>) -> bool {
         if log_ends != self.log_ends {
             (self.log_ends, self.progressed_at) = (log_ends, now);

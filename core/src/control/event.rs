@@ -33,9 +33,7 @@ pub enum Event {
         reason: String,
     },
     /// A broker's session timed out at this controller.
-    BrokerSilent {
-        broker: BrokerId,
-    },
+    BrokerSilent { broker: BrokerId },
     /// A broker's process was registered. It is fenced until it has caught up.
     BrokerRegistered {
         broker: BrokerId,
@@ -43,25 +41,15 @@ pub enum Event {
         volume_replaced: bool,
     },
     /// A broker runs on an older copy of its volume. It has left every ISR and no longer votes.
-    BrokerRolledBack {
-        broker: BrokerId,
-    },
+    BrokerRolledBack { broker: BrokerId },
     /// A broker was fenced because it timed out or is stopping.
-    BrokerFenced {
-        broker: BrokerId,
-    },
+    BrokerFenced { broker: BrokerId },
     /// A broker is alive and up to date.
-    BrokerActive {
-        broker: BrokerId,
-    },
+    BrokerActive { broker: BrokerId },
     /// A broker is being drained.
-    BrokerDraining {
-        broker: BrokerId,
-    },
+    BrokerDraining { broker: BrokerId },
     /// A broker was removed from the metadata.
-    BrokerForgotten {
-        broker: BrokerId,
-    },
+    BrokerForgotten { broker: BrokerId },
     /// A rebalance started.
     RebalanceStarted,
     /// A rebalance finished.
@@ -85,10 +73,7 @@ pub enum Event {
         changed: Vec<String>,
     },
     /// A topic was deleted.
-    TopicDeleted {
-        topic: TopicName,
-        topic_id: TopicId,
-    },
+    TopicDeleted { topic: TopicName, topic_id: TopicId },
     /// A partition's leadership moved.
     LeaderChanged {
         topic: TopicName,

@@ -28,7 +28,8 @@ pub struct Extras {
     pub reset: bool,
     /// Changes of Kafka settings, by name.
     pub edits: BTreeMap<String, Edit>,
-    /// The replicas of each new partition, preferred leader first. If it is empty, the controller chooses.
+    /// The replicas of each new partition, preferred leader first. If it is empty, the controller
+    /// chooses.
     pub replicas: Vec<Vec<BrokerId>>,
     /// Delete the topic only if it has this id.
     pub only_id: Option<TopicId>,

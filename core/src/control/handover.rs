@@ -12,7 +12,8 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::wire::internal::Pause;
 use std::collections::BTreeMap;
 
-/// Brokers that support this feature level understand PAUSE. Older ones would drop the messages that are sent with it.
+/// Brokers that support this feature level understand PAUSE. Older ones would drop the messages
+/// that are sent with it.
 const PAUSE_LEVEL: u16 = 8;
 
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
@@ -48,7 +49,8 @@ pub(super) enum Readiness {
 }
 
 impl Handovers {
-    /// Returns whether `op` may be proposed. If it replaces a live leader, the first call requests a pause.
+    /// Returns whether `op` may be proposed. If it replaces a live leader, the first call requests
+    /// a pause.
     pub(super) fn prepare(
         &mut self,
         now: Mono,

@@ -126,18 +126,11 @@ fn is_empty(grants: &GrantSpecs) -> bool {
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
     /// Replaces one broker's entry.
-    SetBroker {
-        id: BrokerId,
-        entry: BrokerEntry,
-    },
+    SetBroker { id: BrokerId, entry: BrokerEntry },
     /// Removes a broker's entry.
-    RemoveBroker {
-        id: BrokerId,
-    },
+    RemoveBroker { id: BrokerId },
     /// Replaces the state of the rebalance.
-    SetBalancing {
-        balancing: Balancing,
-    },
+    SetBalancing { balancing: Balancing },
     /// Replaces one partition's entry.
     SetPartition {
         partition: TopicPartition,
@@ -150,10 +143,7 @@ pub enum Op {
         entry: Arc<TopicEntry>,
     },
     /// Replaces a topic's settings.
-    SetTopicConfig {
-        id: TopicId,
-        config: TopicConfig,
-    },
+    SetTopicConfig { id: TopicId, config: TopicConfig },
     /// Appends partitions to a topic.
     AddPartitions {
         id: TopicId,
@@ -161,9 +151,7 @@ pub enum Op {
         partitions: Vec<PartitionEntry>,
     },
     /// Deletes a topic and leaves a tombstone.
-    DeleteTopic {
-        id: TopicId,
-    },
+    DeleteTopic { id: TopicId },
     /// Replaces the set of voters. At most one voter may be added or removed at a time.
     SetVoters {
         #[serde(with = "by_broker")]
@@ -192,9 +180,7 @@ pub enum Op {
         at_ms: i64,
     },
     /// Raises the feature level.
-    SetFeatureLevel {
-        level: u16,
-    },
+    SetFeatureLevel { level: u16 },
 }
 
 /// The error for an operation that refers to something that is not in the image.

@@ -31,7 +31,8 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 /// Kafka's default for [`MESSAGE_BYTES`].
 const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
-/// The settings that are views of fields. The policy is first, because the meaning of the retention depends on it.
+/// The settings that are views of fields. The policy is first, because the meaning of the retention
+/// depends on it.
 const VIEWS: [&str; 7] = [
     POLICY,
     RETENTION_MS,
@@ -161,7 +162,8 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     next
 }
 
-/// Returns the `max_record_bytes` that a `max.message.bytes` stands for. Kafka's default must not raise the limit.
+/// Returns the `max_record_bytes` that a `max.message.bytes` stands for. Kafka's default must not
+/// raise the limit.
 fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
     let is_raised =
         message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
@@ -284,7 +286,8 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
     }
 }
 
-/// Removes the stored views, and returns whether brokers below [`super::EXTRAS_LEVEL`] can store the rest.
+/// Removes the stored views, and returns whether brokers below [`super::EXTRAS_LEVEL`] can store
+/// the rest.
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
     config
         .kafka_settings
@@ -307,7 +310,8 @@ impl TopicConfig {
             .is_some_and(|kind| kind == "LogAppendTime")
     }
 
-    /// Returns the timestamps that a Kafka producer's records may have, if the topic limits them. `now_ms` is called only then.
+    /// Returns the timestamps that a Kafka producer's records may have, if the topic limits them.
+    /// `now_ms` is called only then.
     pub fn allowed_timestamps(&self, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
         let limit = |name| number(&self.kafka_settings, name).filter(|limit| *limit < i64::MAX);
         let (before, after) = (

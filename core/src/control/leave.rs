@@ -227,7 +227,8 @@ impl Leaving<'_> {
     }
 }
 
-/// Returns whether a broker's vote counts: it is a voter, and is not known to have lost that volume.
+/// Returns whether a broker's vote counts: it is a voter, and is not known to have lost that
+/// volume.
 fn votes(image: &Image, id: BrokerId) -> bool {
     image.voters.contains_key(&id) && !image.lacks_vote(id)
 }

@@ -1,4 +1,5 @@
-//! The messages of a [planned handover](super::handover): PAUSE from the controller to a leader, and its response.
+//! The messages of a [planned handover](super::handover): PAUSE from the controller to a leader,
+//! and its response.
 
 use super::Action;
 use super::machine::Control;

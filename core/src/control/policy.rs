@@ -187,7 +187,8 @@ pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -
     .collect()
 }
 
-/// Returns whether a process runs on the volume that its id was registered with, and that volume was not rolled back.
+/// Returns whether a process runs on the volume that its id was registered with, and that volume
+/// was not rolled back.
 pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -> bool {
     known.storage_id == registration.storage_id && registration.start().follows(known.start())
 }

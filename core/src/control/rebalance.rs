@@ -155,7 +155,8 @@ fn placed(partition: TopicPartition, entry: &PartitionEntry, placement: Placemen
     )
 }
 
-/// Returns the operations that start a rebalance, or restart the running one, because the members have changed.
+/// Returns the operations that start a rebalance, or restart the running one, because the members
+/// have changed.
 pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     let balancing = &image.balancing;
     let follows = balancing.is_running() || mode.is_automatic(image);
@@ -218,7 +219,8 @@ pub fn wants_plan(image: &Image) -> bool {
         && obstacle(image).is_none()
 }
 
-/// Counts the partitions that a rebalance may move, and whose leadership has yet to return to the preferred replica.
+/// Counts the partitions that a rebalance may move, and whose leadership has yet to return to the
+/// preferred replica.
 fn leaders_away(image: &Image) -> usize {
     let is_away =
         |entry: &PartitionEntry| !entry.placement.is_pinned() && entry.leader != entry.preferred();

@@ -102,7 +102,8 @@ impl Control {
         Risks::of(image, &self.restored_founders(image), self.gossip.entries())
     }
 
-    /// Returns the controller's list of founders. It can be shorter than this broker's after a cluster has grown.
+    /// Returns the controller's list of founders. It can be shorter than this broker's after a
+    /// cluster has grown.
     fn restored_founders(&self, image: &Image) -> Vec<BrokerId> {
         let controller = self
             .gossip
@@ -118,7 +119,8 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker is about to vote again. The wait outlasts an election, but not the loss of the majority.
+    /// Returns whether this broker is about to vote again. The wait outlasts an election, but not
+    /// the loss of the majority.
     pub(super) fn awaits_vote(&self, now: Mono, risks: &Risks) -> bool {
         let controlled = matches!(self.election.role, Role::Leading(_))
             || now < self.election.lease + self.timing.settle;

@@ -56,7 +56,8 @@ pub(super) struct Bootstrap {
     pub(super) awaits_discovery: bool,
     /// When discovery first responded.
     pub(super) discovered_at: Option<Mono>,
-    /// How long a sole founder waits after that. A restarted discovery service knows no broker until each has registered again.
+    /// How long a sole founder waits after that. A restarted discovery service knows no broker
+    /// until each has registered again.
     pub(super) delay: Mono,
 }
 
@@ -167,8 +168,8 @@ pub(super) struct Leading {
     /// Whether a review is due, because the image has changed or time has passed since the last
     /// one.
     pub(super) review: bool,
-    /// The inputs with which the partitions were last scanned and needed no change: the image, the brokers to avoid, the lost
-    /// ones, and whether the cluster had settled.
+    /// The inputs with which the partitions were last scanned and needed no change: the image, the
+    /// brokers to avoid, the lost ones, and whether the cluster had settled.
     pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,

@@ -54,9 +54,11 @@ pub(crate) struct Timing {
     /// With `preempt`, a higher voter must have been back for this long before the controller hands
     /// over to it.
     pub(crate) preempt: Mono,
-    /// How long a broker must have been active with working storage before leadership returns to it.
+    /// How long a broker must have been active with working storage before leadership returns to
+    /// it.
     pub(crate) stable: Mono,
-    /// How long all brokers must have been active with working storage before a rebalance moves anything.
+    /// How long all brokers must have been active with working storage before a rebalance moves
+    /// anything.
     pub(crate) steady: Mono,
     /// The interval between two groups of partitions whose leadership returns to the preferred
     /// replica.

@@ -70,9 +70,7 @@ pub enum Request {
         generation: i32,
     },
     /// Leaves all topics.
-    Leave {
-        member: MemberId,
-    },
+    Leave { member: MemberId },
     /// Commits offsets.
     Commit {
         group: GroupId,

@@ -94,9 +94,7 @@ pub enum Input {
     /// the same image.
     Metadata(Arc<Image>),
     /// Topics were deleted, so no group reads them any more.
-    Deleted {
-        topics: BTreeSet<TopicId>,
-    },
+    Deleted { topics: BTreeSet<TopicId> },
 }
 
 /// What the shell must do, in order.

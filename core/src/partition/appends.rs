@@ -50,8 +50,9 @@ enum Decision {
     Refuse(AppendError),
 }
 
-/// Publishers' records that become one batch. An idempotent producer's stay alone: its sequence
-/// belongs to exactly these. So do compressed ones, which are kept as they are.
+/// Appends that are merged into one batch. An idempotent producer's batch is never merged, because
+/// its sequence numbers cover exactly its own records. Compressed batches are not merged either,
+/// because they are stored unchanged.
 #[derive(Default)]
 struct Group {
     appends: Vec<Append>,
@@ -137,8 +138,9 @@ impl Replicas {
         self.rounds.flushed();
     }
 
-    /// Places what was gathered in partitions that are not busy, stages one write of it and wakes
-    /// the links to the followers. To be called after whatever may end that a partition is busy.
+    /// Appends the gathered records of all partitions that are not busy, stages one write for them,
+    /// and wakes the links to the followers. Must be called after anything that can end a
+    /// partition's busy state.
     pub(super) fn place_gathered(&mut self) {
         let idle: Vec<_> = self
             .gathered
@@ -169,8 +171,7 @@ impl Replicas {
         }
     }
 
-    /// Decides on each publisher's records in their turn, since what the log holds depends on those
-    /// before.
+    /// Decides on each append in order, because each decision depends on the appends before it.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
         let mut group = Group::default();
         for append in appends {
@@ -225,8 +226,8 @@ impl Replicas {
             Some(expected) if expected != log_end => {
                 Decision::Refuse(AppendError::UnexpectedEnd { log_end })
             }
-            // Gaps reach this with few bytes, and a write that the store cannot number would stop
-            // the broker.
+            // Gaps can reach the offset limit with few bytes, and a write beyond the offsets that
+            // the store supports would stop the broker.
             _ if log_end + u64::from(append.batch.count()) > OFFSET_END => {
                 Decision::Refuse(AppendError::StorageFull)
             }
@@ -234,8 +235,8 @@ impl Replicas {
         }
     }
 
-    /// Answers for records that the log holds already, once they are as safe as their publisher
-    /// wants them.
+    /// Acknowledges a duplicate once the original records are as durable as its `acks` setting
+    /// requires.
     fn repeat(
         &mut self,
         partition: TopicPartition,
@@ -282,9 +283,10 @@ impl Replicas {
         }
     }
 
-    /// Returns whether what was gathered should wait for more: an in-sync follower has not answered
-    /// for the last batch yet, so that the next one could not be sent to it in any case. Waiting
-    /// makes one larger batch, and one commit on every replica, of what would be several.
+    /// Returns whether the gathered records should wait for more. That is the case while the last
+    /// batch is unsynced or an in-sync follower has not acknowledged it, because the next batch
+    /// could not be sent yet anyway. Waiting turns several batches into one larger batch, with one
+    /// commit on every replica.
     fn is_busy(&self, partition: TopicPartition) -> bool {
         let led = self
             .replicas

@@ -1,8 +1,9 @@
-//! A restarted replica compares its log with the other in-sync replicas' before it leads (R7).
+//! A restarted replica compares its log with those of the other in-sync replicas before it leads
+//! (R7).
 //!
-//! SQLite silently drops the end of a corrupt write-ahead log, so a start proves nothing about what
-//! a log once held. Any `min_isr` members of the ISR include an intact one. Source: Alagappan et
-//! al., Protocol-Aware Recovery (2018).
+//! SQLite silently drops the end of a corrupt write-ahead log, so a successful start does not prove
+//! that a log is complete. Any `min_isr` members of the ISR include one with an intact log. Source:
+//! Alagappan et al., Protocol-Aware Recovery (2018).
 
 use super::replica::{Completeness, Duty};
 use super::summary::LogSummary;
@@ -15,11 +16,11 @@ use crate::peer::notice::{Compare, Decline, Notice, predates_notices};
 use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
-/// How long members beyond the required ones are waited for. With `min_isr` 1, only they can reveal
-/// a loss.
+/// How long to wait for the members beyond the required number. With `min_isr` 1, only they can
+/// reveal a loss.
 const ALL_MEMBERS_MS: u64 = 2_000;
-/// Requests and refusals are repeated after this time, plus a millisecond for every
-/// [`PARTITIONS_PER_MS`].
+/// Requests and declines are resent after this time, plus one millisecond for every
+/// [`PARTITIONS_PER_MS`] partitions.
 const REPEAT_MS: u64 = 100;
 const PARTITIONS_PER_MS: usize = 10;
 /// The maximum number of partitions in a notice. It bounds the notice's size and the duration of
@@ -72,8 +73,8 @@ impl Comparison {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
-            // In the order of the ids, so that the winner finds itself when it repeats the
-            // comparison.
+            // Compare in the order of broker ids, so that the winner chooses itself when it repeats
+            // the comparison.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -98,8 +99,8 @@ fn lead_or_decline(own: &LogSummary, id: BrokerId, best: &LogSummary) -> Verdict
 }
 
 impl Replicas {
-    /// Returns whether this replica must compare logs before it leads. That needs its peers and any
-    /// controller to take part.
+    /// Returns whether this replica must compare logs before it leads. A comparison requires that
+    /// the other ISR members and all possible controllers support it.
     pub(super) fn must_compare(
         &self,
         partition: TopicPartition,
@@ -204,8 +205,8 @@ impl Replicas {
             .replicas
             .get(&partition)
             .filter(|replica| !matches!(replica.part, Duty::Offline))?;
-        // The previous leader could otherwise still commit a record that the asking replica has
-        // acknowledged and lost.
+        // Adopt the new epoch first. Otherwise the previous leader could still commit a record that
+        // the requesting replica has acknowledged and then lost.
         if epoch > replica.log.leader_epoch {
             self.set_part(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
@@ -302,8 +303,8 @@ impl Replicas {
         ))
     }
 
-    /// Takes over what the others know to be committed and deleted: a lost write may have been a
-    /// deletion.
+    /// Adopts the other members' high watermarks and log starts. The log start matters because a
+    /// lost write may have been a deletion.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

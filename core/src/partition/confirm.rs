@@ -1,9 +1,11 @@
-//! Proof of leadership: what a leader says from memory is true only while nobody has succeeded it.
+//! Leadership confirmation. A response from a leader's memory is valid only while no successor has
+//! taken over.
 //!
-//! The next leader is a member of the ISR (of the maximal one, since a wish may have been granted),
-//! and refuses its predecessor from the moment it leads. So if every member takes a request that
-//! was sent after the question came, nobody had succeeded this leader when the question came. No
-//! clock is read. (ReadIndex of Raft, for an ISR.)
+//! The next leader is a member of the maximal ISR, which includes pending additions because the
+//! controller may have accepted them. From the moment it leads, it rejects its predecessor's
+//! requests. So if every member accepts a request that was sent after a query arrived, this broker
+//! was still the leader when the query arrived. No clock is needed. This is Raft's ReadIndex,
+//! adapted to an ISR.
 
 use super::leader::{Confirming, Leading};
 use super::replica::Replica;
@@ -83,9 +85,10 @@ impl Replicas {
         }
     }
 
-    /// Refuses records for what this leader's log holds or lacks. A successor's may hold what is
-    /// missed here, the very records among it, and a producer that was told "not stored" would give
-    /// their sequence to others.
+    /// Rejects an append because of the contents of this leader's log, once leadership is
+    /// confirmed. A successor's log may hold records that this one lacks, even these same records.
+    /// A producer that was wrongly told "not stored" would reuse their sequence numbers for other
+    /// records.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
             self.out.rest.push(Action::Acked {

@@ -1,9 +1,9 @@
-//! Discarding the records of a replica that has moved to another broker (T1).
+//! Discards the records of a replica that has moved to another broker (T1).
 //!
-//! A leader may add a follower to the ISR on the strength of an earlier proof of what it holds, for
-//! example if the replica moves away and back before that leader notices. Proofs end with their
-//! leader epoch. So the records are kept until an image without this replica has a later leader
-//! epoch than any in which it has followed.
+//! A leader may add a follower to the ISR based on an earlier acknowledgement of its log, for
+//! example if the replica moves away and back before that leader notices. Such acknowledgements are
+//! valid only within their leader epoch. So the records are kept until an image without this
+//! replica has a later leader epoch than any in which the replica was a follower.
 
 use super::Replicas;
 use super::log::Log;
@@ -12,8 +12,8 @@ use crate::ids::TopicPartition;
 use crate::rules::Weakening;
 
 impl Replicas {
-    /// Empties an offline replica that `entry` does not place here, if no leader can count on its
-    /// records.
+    /// Empties an offline replica that `entry` does not assign to this broker, if no leader can
+    /// rely on its records.
     pub(super) fn discard(&mut self, partition: TopicPartition, entry: &PartitionEntry) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

@@ -3,9 +3,9 @@
 
 use crate::ids::{LeaderEpoch, Offset};
 
-/// Start offset of every epoch that has records in the log, in the order of the log.
+/// The start offset of every epoch that has records in the log, in log order.
 ///
-/// An epoch is entered with its first batch, so the table is a function of the log's contents:
+/// An epoch is added with its first batch, so the table depends only on the log's contents, and
 /// equal logs have equal tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
@@ -33,8 +33,8 @@ impl Epochs {
         self.starts.truncate(kept);
     }
 
-    /// Drops epochs that end below `log_start`. That of the record before it is kept: whoever has
-    /// that record can be compared with.
+    /// Drops the epochs that end below `log_start`. The epoch of the record just before it is kept,
+    /// so that a log that has this record can still be compared.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
         self.starts
             .drain(..self.starts.len() - self.since(log_start).len());
@@ -52,7 +52,7 @@ impl Epochs {
         above.checked_sub(1).map(|index| self.starts[index].0)
     }
 
-    /// Returns the newest epoch not above `epoch`, and where it ends in a log that ends at
+    /// Returns the newest epoch that is not above `epoch`, and its end offset in a log that ends at
     /// `log_end`.
     pub fn newest_up_to(
         &self,

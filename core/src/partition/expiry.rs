@@ -1,9 +1,9 @@
-//! The bound on idempotent producers over all replicas of a broker: those that have been idle
-//! longest are forgotten first.
+//! Enforces the limit on idempotent producers across all replicas of a broker. The producers that
+//! have been idle longest are evicted first.
 //!
-//! Idleness is measured in this broker's writes, so no clock decides. Replicas of a partition may
-//! therefore forget a producer at different times, which matters only to a retry that is older than
-//! all that a broker remembers.
+//! Idle time is measured in this broker's writes, so no decision depends on a clock. Replicas of a
+//! partition may therefore evict a producer at different times. That affects only a retry that is
+//! older than everything a broker still tracks.
 
 use super::Replicas;
 use super::producers::{LastUse, Producers};
@@ -12,8 +12,8 @@ use crate::ids::TopicPartition;
 use crate::limits::BROKER_PRODUCERS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Producers that are forgotten in one write at most, so that a broker that starts far above the
-/// bound does not stall.
+/// The maximum number of producers that one write evicts, so that a broker that starts far above
+/// the limit does not stall.
 const EXPIRED_PER_WRITE_MAX: usize = 1_000;
 
 /// An index of the producers of all replicas. It is updated with every write, because each change
@@ -45,8 +45,8 @@ impl Expiry {
         replicas
             .iter()
             .for_each(|(partition, replica)| self.update(*partition, Some(replica)));
-        // The disk does not record which replicas have forgotten a producer. Near the bound, any
-        // with records may have.
+        // The disk does not record which replicas have evicted a producer. Near the limit, any
+        // replica with records may have done so.
         if self.total >= self.bound - self.bound / 10 {
             let used = replicas.values_mut().filter(|replica| replica.log.end > 0);
             used.map(|replica| &mut replica.log.producers)
@@ -79,8 +79,8 @@ impl Expiry {
 }
 
 impl Replicas {
-    /// Counts the producers of the staged write, and adds the removal of those over the bound to
-    /// it.
+    /// Counts the producers of the staged write, and adds evictions to that write while the total
+    /// exceeds the limit.
     pub(super) fn expire_producers(&mut self) {
         for partition in self.writes.staged_partitions() {
             self.expiry.update(partition, self.replicas.get(&partition));

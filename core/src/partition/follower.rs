@@ -51,8 +51,9 @@ impl Replicas {
         }
     }
 
-    /// Both processes must be the registered ones: an older process of the sender may lead nothing
-    /// any more, and what was meant for an older process of this broker was meant for another log.
+    /// Returns whether the sender and the addressed receiver are both the currently registered
+    /// processes. An older process of the sender may no longer lead anything, and a request for an
+    /// older process of this broker was meant for a different log.
     fn is_current(&self, from: BrokerId, request: &ReplicateRequest) -> bool {
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
             return false;
@@ -109,8 +110,8 @@ impl Replicas {
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // Until a process has responded, its items start where the leader's log ended when it
-            // learned of that process.
+            // Until a process has responded, the items sent to it start where the leader's log
+            // ended when the leader learned of that process.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
         let Some(replica) = self.replicas.get(&item.partition) else {
@@ -120,8 +121,8 @@ impl Replicas {
         if let Some(offset) = replaced(log, item) {
             return self.refuse_other_records(item, offset);
         }
-        // The leader has nothing older to compare: the log ends before its start, or holds other
-        // records there.
+        // The follower starts over if the leader has no older records to compare: this log ends
+        // before the leader's log start, or holds different records there.
         let agreed = agrees(log, item, rules);
         let starts_over = !agreed && item.from <= item.log_start;
         if !agreed && !starts_over {
@@ -129,9 +130,9 @@ impl Replicas {
         }
         let has_lost_records = !replica.is_complete() && log.high_watermark < item.from;
         if starts_over && in_isr && !has_lost_records {
-            // An in-sync replica holds everything committed, so its log can't end below the
-            // leader's start. By this image it is in sync, hence the image is old, or something is
-            // very wrong: in both cases nothing is dropped.
+            // An in-sync replica holds all committed records, so its log cannot end below the
+            // leader's log start. This image shows the replica as in sync, so either the image is
+            // stale or something is very wrong. In both cases, delete nothing.
             return ReplicateOutcome::Unknown;
         }
         let held = |batch: &&Batch| !starts_over && holds(log, batch, rules);
@@ -178,8 +179,8 @@ impl Replicas {
         ReplicateOutcome::Unknown
     }
 
-    /// Deletes what the leader has deleted, on a full volume, without taking any records: that is
-    /// what makes room.
+    /// Handles an item on a full volume. It appends no records, but applies the leader's deletions,
+    /// which free disk space.
     fn make_room(
         &mut self,
         item: &ReplicateItem,
@@ -247,8 +248,8 @@ impl Replicas {
         };
         let log = &mut replica.log;
         let proven = item.batches.last().map_or(item.from, Batch::end_offset);
-        // Not the own log end: behind what was proven there may be records of an older leader,
-        // never committed.
+        // Do not acknowledge this log's own end. After the matched range, it may hold uncommitted
+        // records from an older leader.
         let match_end = if self.rules.without(Weakening::AckOwnLogEnd) {
             log.end
         } else {
@@ -292,9 +293,9 @@ fn is_contiguous(item: &ReplicateItem) -> bool {
         .all(|batch| std::mem::replace(&mut end, batch.end_offset()) == batch.base_offset())
 }
 
-/// Returns where the leader has newer records than those that were there before this log's start
-/// moved on. All of them were committed, so only an unclean election can have put others in their
-/// place.
+/// Returns an offset below this log's start at which the leader has newer records than this log had
+/// before it was trimmed. All trimmed records were committed, so only an unclean election can have
+/// replaced them.
 fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
@@ -310,10 +311,11 @@ fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     item.batches.iter().find(newer).map(Batch::base_offset)
 }
 
-/// Returns whether the log equals the leader's below the item's batches: equal epochs at one offset
-/// mean the same record, and the same records before it. Below the own start, and the own high
-/// watermark, everything is committed, hence equal. That the leader has deleted what lies below
-/// says nothing of what this log holds there.
+/// Returns whether the log equals the leader's below the item's batches.
+///
+/// Equal epochs at one offset imply the same record there and the same records before it. All
+/// records below this log's start or high watermark are committed, and therefore equal. That the
+/// leader has deleted the earlier records implies nothing about what this log holds there.
 fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
     if item.from > log.end {
         return false;
@@ -341,8 +343,9 @@ fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     ReplicateOutcome::Diverged { epoch, end_offset }
 }
 
-/// Returns whether the log holds the batch already. The first and the last record decide: an epoch
-/// has one writer, so equal epochs at one offset mean the same record of the same, whole batch.
+/// Returns whether the log already holds the batch. Checking the first and last record is enough.
+/// An epoch has only one writer, so equal epochs at one offset imply the same record of the same
+/// whole batch.
 fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
     if batch.end_offset() > log.end {
         return false;
@@ -353,8 +356,8 @@ fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
         || (same(batch.base_offset().max(log.start)) && same(batch.end_offset() - 1))
 }
 
-/// Returns the part of a gap that the log lacks, if it holds another part: that may still have its
-/// records, in their batches.
+/// Returns the part of a gap that the log lacks, if the log already holds the earlier part. That
+/// earlier part may still have its records in their original batches.
 fn lacking(log: &Log, gap: &Batch) -> Option<Batch> {
     let (epoch, end) = log.epochs.newest_up_to(gap.leader_epoch(), log.end)?;
     let within = gap.base_offset() < end && end < gap.end_offset();

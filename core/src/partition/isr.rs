@@ -1,5 +1,5 @@
-//! Settling what a step moved: high watermarks, publishers' answers, and wishes for other in-sync
-//! replicas.
+//! The leader's work at the end of a step: advances high watermarks, acknowledges publishes, and
+//! requests ISR changes.
 
 use super::leader::{Asked, Criteria, Lag, Leading};
 use super::replica::Replica;
@@ -13,8 +13,8 @@ use crate::wire::internal::AlterIsr;
 use std::collections::BTreeSet;
 
 impl Replicas {
-    /// Settles a led partition in which something moved. Returns how many publishers it
-    /// acknowledged that had waited for followers.
+    /// Updates a led partition whose state has changed. Returns how many publishes it acknowledged
+    /// that had waited for followers.
     pub(super) fn settle(&mut self, partition: TopicPartition) -> usize {
         let me = self.config.me;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
@@ -54,15 +54,16 @@ impl Replicas {
             self.wake_followers(partition);
         }
         self.tell_confirmed(partition);
-        // After the high watermark: a follower that is behind what can be committed without it
-        // would hold it back.
+        // Request ISR changes after the high watermark has advanced. Otherwise a follower could
+        // join while it lacks records that can be committed without it, and would hold the high
+        // watermark back.
         self.ask(partition, false);
         self.wake_awaited(partition);
         acknowledged
     }
 
-    /// Wakes the followers whose response is needed. After `ask`, because a member that is being
-    /// added must confirm leadership too.
+    /// Wakes the followers whose response is needed. Must run after `ask`, because a member that is
+    /// being added must confirm leadership too.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
@@ -100,8 +101,8 @@ impl Replicas {
         self.health = health;
     }
 
-    /// Asks the controller for the ISR that the rules want, if they want another. An open wish is
-    /// replaced only when it is due `again`, or would be refused.
+    /// Requests an ISR change from the controller if the rules call for one. A pending request is
+    /// replaced only if it is due to be sent `again`, or if it would be rejected.
     fn ask(&mut self, partition: TopicPartition, again: bool) {
         let (me, steady, lag_ms_max) = (self.config.me, self.steady, self.lag_ms_max());
         let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
@@ -137,8 +138,9 @@ impl Replicas {
             open,
         ) {
             (Some(isr), _) => isr,
-            // Nothing is wanted any more, but the wish may be granted yet: withdraw it if it would
-            // be refused now, and press for an outcome in any case.
+            // No change is needed any more, but the controller may still accept the pending
+            // request. Withdraw the request if it would be rejected now. Either way, keep sending
+            // until the outcome is known.
             (None, Some(asked)) if early || !adding.is_empty() => {
                 let present = registered_isr(leading, (me, own_epoch), &leading.isr);
                 present.filter(|_| asked.is_unusable).unwrap_or(asked.isr)
@@ -193,8 +195,8 @@ impl Replicas {
         }
     }
 
-    /// Starts the clock of members that have proven nothing yet, and stops it for those that are
-    /// none any more.
+    /// Starts the lag timer of ISR members that are not known to have caught up, and stops it for
+    /// all other followers.
     pub(super) fn watch_members(&mut self, partition: TopicPartition) {
         let steady = self.steady;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {

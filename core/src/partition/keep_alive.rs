@@ -1,9 +1,9 @@
-//! Keep-alives: one for each link, however many partitions share it.
+//! Keep-alives. There is one for each link, however many partitions share the link.
 //!
-//! Nothing that a follower must learn waits for a keep-alive: new records, a new high watermark or
-//! log start, a new registration and a needed proof each wake their partition. The keep-alive
-//! detects a broken connection, and a leader that was replaced while it is cut off from the
-//! controller. It is an ordinary item without batches, for another partition each time.
+//! A follower never depends on a keep-alive for updates. New records, a new high watermark or log
+//! start, a new registration and a leadership confirmation each wake their partition. The
+//! keep-alive detects a broken connection, and a leader that was replaced while it is cut off from
+//! the controller. It is an ordinary item without batches, for a different partition each time.
 
 use super::Replicas;
 use super::replica::Replica;
@@ -56,7 +56,7 @@ impl Replicas {
         }
     }
 
-    /// Asks the followers about every led partition if the image still lacks the newer epoch. A
+    /// Probes the followers of every led partition if the image still lacks the newer epoch. A
     /// broker that receives no images is fenced, and loses all its partitions at once.
     pub(super) fn replaced_due(&mut self) {
         let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {

@@ -56,8 +56,8 @@ pub(super) struct Confirming {
 }
 
 impl Confirming {
-    /// Makes the answer. A publisher that was refused by a leader of before is to ask the present
-    /// one.
+    /// Builds the response. If this broker no longer leads, a rejected publisher gets `NotLeader`,
+    /// so that it retries at the current leader.
     pub(super) fn answer(self, leads: bool, leader: Option<BrokerId>) -> Action {
         let Self {
             ticket, refusal, ..
@@ -81,8 +81,9 @@ impl Confirming {
 pub(super) struct Asked {
     /// All requested members, with their broker epochs at the time of the request.
     pub(super) isr: Vec<(BrokerId, BrokerEpoch)>,
-    /// Everyone whom a wish at this `part_epoch` would add, the present wish or an earlier one that
-    /// it replaces: any of them may still be granted, one at most.
+    /// All brokers that a request at this `part_epoch` would add, including earlier requests that
+    /// the current one replaced. The controller may still accept any of these requests, but at most
+    /// one.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
     /// Whether the controller would reject the current request.
     pub(super) is_unusable: bool,
@@ -97,8 +98,8 @@ pub(super) struct Criteria<'a> {
     pub(super) lag_ms_max: u64,
     /// A follower can join only if it has responded since this time.
     pub(super) heard_since: Mono,
-    /// These brokers would delay every commit, so they are members only where the others are too
-    /// few.
+    /// These brokers would delay every commit, so they are members only if there are too few
+    /// others.
     pub(super) impaired: &'a BTreeSet<BrokerId>,
 }
 
@@ -123,8 +124,8 @@ pub(super) struct Progress {
     /// The bounds that the follower last acknowledged. `None` causes an item to be sent even if
     /// nothing has changed.
     pub(super) bounds: Option<Bounds>,
-    /// When it last proved anything: who is silent does not join, however little there was to
-    /// prove.
+    /// When the follower last acknowledged an item. An unresponsive follower does not join the ISR,
+    /// even if it lacks no records.
     pub(super) matched_at: Option<Mono>,
     /// Nothing is sent to the follower before this time.
     pub(super) hold_until: Mono,
@@ -152,8 +153,7 @@ pub(super) enum Load {
     Ready(VecDeque<Batch>),
 }
 
-/// How long a member has been behind, on a clock that stands still while the leader itself is the
-/// cause.
+/// How long a member has lagged. The timer pauses while the leader itself causes the delay.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Lag {
     pub(super) before: u64,
@@ -216,8 +216,8 @@ impl Progress {
         used_up
     }
 
-    /// Ends the time of being behind for a member that has all that was there when it was asked. If
-    /// more has come since, a new time begins.
+    /// Stops the lag timer of a member that has caught up with the log end as of the request
+    /// (`was_even`). If more records have been appended since, the timer restarts.
     pub(super) fn judge_lag(&mut self, was_even: bool, is_even: bool, steady: u64) {
         if self.lag.is_some() && was_even {
             self.lag = (!is_even).then_some(Lag {
@@ -262,12 +262,12 @@ impl Leading {
             .map(|(id, progress)| (*id, progress.matched))
     }
 
-    /// Returns the high watermark as it should be (R3: never below the present one).
+    /// Computes the new high watermark, which is never below the current one (R3).
     ///
-    /// It is the minimum over the maximal ISR: whichever of the committed and the wished-for ISR
-    /// the controller elects from, every member holds what is committed. With fewer than `min_isr`
-    /// committed members it stands still, since losing `min_isr - 1` volumes must not lose a
-    /// committed record (R1).
+    /// It is the minimum over the maximal ISR. So every member holds all committed records, whether
+    /// the controller elects from the committed ISR or from the requested one. With fewer than
+    /// `min_isr` members in the committed ISR it does not advance, because losing `min_isr - 1`
+    /// volumes must not lose a committed record (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
         let committed = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
         let needed = if rules.without(Weakening::CommitBelowMinIsr) {
@@ -275,8 +275,8 @@ impl Leading {
         } else {
             self.min_isr.max(1)
         };
-        // The records that this leader found are committed in its epoch, which its disk must show
-        // first (R7).
+        // The records that this leader inherited become committed in its epoch, so that epoch must
+        // be stored on its disk first (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if committed < needed || is_verifying {
             return log.high_watermark;
@@ -346,8 +346,8 @@ impl Leading {
             Acks::Leader => &mut self.waiting_leader,
             Acks::None => return Some(waiting),
         };
-        // Almost always the back: only records that are sent again are in the log before others
-        // that wait.
+        // This almost always inserts at the back. Only a duplicate can be earlier in the log than
+        // other waiting publishes.
         let later = queue
             .iter()
             .rev()
@@ -357,9 +357,10 @@ impl Leading {
         None
     }
 
-    /// Returns whether a follower outside the ISR holds all that any committed record needs: what
-    /// this leader has committed, and everything that earlier leaders may have (a fresh leader's
-    /// high watermark lags behind theirs, but its log at the start of its term holds all of it).
+    /// Returns whether a follower outside the ISR holds every record that may be committed. That
+    /// includes the records that this leader has committed, and all that earlier leaders may have
+    /// committed. A new leader's high watermark can lag behind theirs, but its log at the start of
+    /// its epoch holds all those records.
     fn may_join(&self, id: BrokerId, log: &Log, heard_since: Mono, rules: Rules) -> bool {
         let Some(progress) = self.followers.get(&id) else {
             return false;
@@ -379,8 +380,9 @@ impl Leading {
             && progress.matched.is_some_and(|matched| matched >= floor)
     }
 
-    /// Returns whether a follower must respond to an item even if nothing has changed: to prove
-    /// this leader's leadership, or to show that it is still there before it joins the ISR.
+    /// Returns whether a follower must respond to an item even if nothing has changed. That is
+    /// needed to confirm leadership, or to show that the follower is still alive before it joins
+    /// the ISR.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
         let unheard = |progress: &Progress| {
             progress.active && progress.matched_at.is_some_and(|at| at < heard_since)
@@ -395,10 +397,10 @@ impl Leading {
         !self.may_lead_next(id) && self.alive >= self.min_isr
     }
 
-    /// Returns the ISR to ask for, if it differs from the committed one.
+    /// Returns the ISR to request, if it differs from the committed one.
     ///
-    /// The members that remain must number `min_isr` (the ISR floor of KIP-966 in its simplest
-    /// form): dead members stay and block, rather than leave records with too few copies.
+    /// At least `min_isr` members must remain (the ISR floor of KIP-966 in its simplest form). Dead
+    /// members stay and block commits, rather than leaving records with too few replicas.
     pub(super) fn wanted(
         &self,
         log: &Log,
@@ -438,14 +440,14 @@ impl Leading {
                 .count();
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
-        // If the rest cannot commit either, the fault may be this leader's, and every follower is a
-        // possible successor.
+        // Keep lagging members if the rest cannot commit either. The fault may be this leader's,
+        // and every follower is a possible successor.
         let mut lagging = self.lagging(steady, lag_ms_max);
         lagging.retain(|id| {
             commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
         });
 
-        // A fenced member would have the whole wish refused, so it is let go where the floor
+        // A fenced member would cause the whole request to be rejected, so remove it if the floor
         // allows.
         let fenced = self
             .followers
@@ -470,16 +472,23 @@ impl Leading {
         (wanted != self.isr).then_some(wanted)
     }
 
-    /// Learns the outcome of a wish, or that it can never succeed.
+    /// Learns from an image the outcome of a pending ISR change request, or that the request can
+    /// never succeed.
     ///
-    /// A wish is refused unless its `part_epoch` matches the image and everyone whom it adds is
-    /// registered as it says, and active. It may be in the controller's inbox for any time, so an
-    /// added member counts until there is proof. A new `part_epoch` is one. The other: at an
-    /// unchanged `part_epoch` the image shows that member registered anew. No wish with it was done
-    /// before this image; after it, none can be, because broker epochs never come back. That the
-    /// image shows the member fenced is no proof: a controller may take it back under the same
-    /// registration before it reads the wish. Then the wish is withdrawn instead: one for the
-    /// committed ISR itself moves `part_epoch`, and all older ones are void.
+    /// The controller rejects a request unless its `part_epoch` matches the image, and every broker
+    /// that it adds is active and registered with the stated broker epoch. A request can wait in
+    /// the controller's inbox for any length of time, so an added member counts as part of the
+    /// maximal ISR until one of these happens:
+    ///
+    /// - The image has a new `part_epoch`.
+    /// - The `part_epoch` is unchanged, but the member has registered again. No request that adds
+    ///   it was applied before this image, and none can be applied later, because broker epochs are
+    ///   never reused.
+    ///
+    /// It is not enough that the image shows the member as fenced. A controller may unfence it
+    /// under the same registration before it reads the request. In that case the leader withdraws
+    /// the request by requesting the committed ISR itself. That advances `part_epoch` and
+    /// invalidates all older requests.
     pub(super) fn learn(&mut self, entry: &PartitionEntry, min_isr: u32, image: &Image) {
         self.min_isr = min_isr;
         if entry.part_epoch != self.part_epoch {
@@ -527,16 +536,17 @@ impl Leading {
     }
 }
 
-/// Returns where a follower's log may agree with the leader's, given the follower's newest epoch
-/// not above the one it was asked about and where that ends (KIP-101, KIP-279). Always a batch
-/// boundary of the leader's log:
+/// Returns the offset up to which a follower's log may match the leader's (KIP-101, KIP-279).
+/// `epoch` is the follower's newest epoch that is not above the one in the request, and
+/// `end_offset` is where that epoch ends in the follower's log. The result is always a batch
+/// boundary of the leader's log.
 ///
-/// - The leader has records of `epoch` too. One broker wrote them all, so both logs hold a prefix
-///   of the same records up to the lower end. Batches keep their bounds, so the follower's end is a
-///   batch boundary here as well, or lies in a gap.
-/// - It has not. Then all of them are in conflict, and the search goes on from the end of the
-///   leader's next older epoch; the follower's `end_offset` may be inside a batch here and is of no
-///   use.
+/// - If the leader also has records of `epoch`, one broker wrote them all, so the logs match up to
+///   the lower of the two ends. Batches keep their boundaries, so the follower's end is also a
+///   batch boundary on the leader, or lies in a gap.
+/// - Otherwise, all the follower's records of `epoch` conflict, and the search continues from the
+///   end of the leader's next older epoch. The follower's `end_offset` may be inside one of the
+///   leader's batches, and is not used.
 pub(super) fn agreement(log: &Log, epoch: LeaderEpoch, end_offset: Offset) -> Offset {
     match log.epochs.newest_up_to(epoch, log.end) {
         Some((found, end)) if found == epoch => end.min(end_offset).max(log.start),

@@ -1,5 +1,5 @@
-//! Links to the followers' brokers: one request under way for each broker, all partitions sharing
-//! it.
+//! Replication links to the followers' brokers. Each link has at most one request in flight, which
+//! all partitions share.
 
 use super::leader::{self, Bounds, Lag, Load, Progress};
 use super::log::Log;
@@ -22,11 +22,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub(super) struct Pushes {
     /// The partitions that this broker leads and that have a replica on the other broker.
     pub(super) led: Turns,
-    /// Partitions that may have something to send. Whatever gives a partition something to send
-    /// must add it: no timer does.
+    /// Partitions that may have something to send. Any code that gives a partition something to
+    /// send must add it here, because no timer does.
     pub(super) queue: Turns,
-    /// Partitions whose only news is their high watermark. It travels with the next commit's
-    /// records, if one is imminent: a request of its own would keep them waiting.
+    /// Partitions whose only update is a new high watermark. If a commit is imminent, the update is
+    /// sent with that commit's records, because a separate request would delay them.
     deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
     /// Nothing is sent before this time. The backoff grows while the broker does not respond.
@@ -232,7 +232,7 @@ impl Replicas {
             return;
         };
         if link.outstanding.is_none() && link.ready_at <= now {
-            // One item is enough to notice that a broker is back, however many partitions wait for
+            // One item is enough to detect that a broker is back, however many partitions wait for
             // it.
             let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
             let items = self.gather_items(id, &mut link, if is_down { 1 } else { usize::MAX });
@@ -321,8 +321,8 @@ impl Replicas {
         items
     }
 
-    /// Makes the next item of a partition for a follower. `room` may be passed by the first item of
-    /// a request only.
+    /// Builds a partition's next item for a follower. `room` is the space left in the request,
+    /// which only the first item may exceed.
     fn next_item(
         &mut self,
         partition: TopicPartition,
@@ -429,8 +429,8 @@ impl Replicas {
         }
     }
 
-    /// Backs off from a broker that did not answer; what was sent to it goes again, whether it
-    /// arrived or not.
+    /// Backs off from a broker that did not respond. The items are sent again, whether or not they
+    /// arrived.
     fn unanswered(&mut self, id: BrokerId, items: &[Sent]) {
         let (now, least, most) = (
             self.now,
@@ -534,8 +534,8 @@ impl Replicas {
                 self.start_over(partition, id, next, hold);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // Not adopted: this broker may be the one that the image, once it arrives, gives
-                // that epoch to.
+                // Do not adopt the epoch. The next image may make this broker the leader in that
+                // epoch.
                 self.set_part(partition, super::replica::Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
@@ -575,8 +575,8 @@ impl Replicas {
     }
 }
 
-/// Takes batches up to `limit` bytes; without a limit those that fit into a request, and always the
-/// first.
+/// Takes batches up to `limit` bytes. Without a limit, takes as many as fit in a request, and
+/// always at least one.
 fn take(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
     let most = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
     let mut taken = Vec::new();

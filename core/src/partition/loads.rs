@@ -12,8 +12,8 @@ use crate::limits::LOAD_BYTES_MAX;
 use crate::record::Batch;
 
 impl Replicas {
-    /// Reads batches for a follower if it is the partition's turn, and otherwise queues the
-    /// partition for one.
+    /// Starts a disk read for a follower if it is the partition's turn. Otherwise queues the
+    /// partition for a later turn.
     pub(super) fn load(
         &mut self,
         partition: TopicPartition,
@@ -58,8 +58,8 @@ impl Replicas {
         });
     }
 
-    /// Gives up loaded batches. One that is still being read keeps its place until it arrives: two
-    /// reads of one partition could not be told apart.
+    /// Releases loaded batches. A read that is still in progress keeps its slot until it completes,
+    /// because two reads of one partition could not be distinguished.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
         if let (Load::Ready(_), Some(link)) = (load, self.links.get_mut(&id)) {
             link.loads.remove(&partition);

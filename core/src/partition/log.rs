@@ -68,8 +68,8 @@ impl Log {
         self.start == self.end
     }
 
-    /// Returns the epoch of the record before `from`; 0 if there is none, or it is deleted and no
-    /// longer known.
+    /// Returns the epoch of the record before `from`. Returns 0 if there is no such record, or if
+    /// it was deleted and its epoch is no longer known.
     pub(super) fn epoch_before(&self, from: Offset) -> LeaderEpoch {
         from.checked_sub(1)
             .and_then(|before| self.epochs.epoch_at(before))
@@ -101,8 +101,8 @@ impl Log {
         self.touch(id);
     }
 
-    /// Drops all and starts again at `at` in the write `id`. What lies below is committed: the
-    /// leader deleted it.
+    /// Deletes the whole log and restarts it at `at`, as part of the write `id`. All earlier
+    /// records are committed, because the leader has deleted them.
     pub(super) fn reset(&mut self, id: WriteId, at: Offset) {
         self.forget_above(at);
         self.start = at;
@@ -113,8 +113,8 @@ impl Log {
         self.touch(id);
     }
 
-    /// Notes that the log matches its leader's below `end`. Returns what the write `id` must store,
-    /// if anything.
+    /// Records that the log matches its leader's below `end`. Returns the state that the write `id`
+    /// must store, if any.
     pub(super) fn verify(&mut self, id: WriteId, end: Offset) -> Option<Verified> {
         let epoch = self.leader_epoch;
         let is_known =
@@ -139,8 +139,9 @@ impl Log {
         }
     }
 
-    // A write still under way may sync records that a later one drops: they must never count as
-    // synced, or a leader that follows would count its own unsynced replacement of them.
+    // A write in flight may sync records that a later write removes. They must never count as
+    // synced. Otherwise this replica, on becoming leader, would count their unsynced replacements
+    // as synced.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
         for (.., end) in &mut self.unsynced {

@@ -14,8 +14,8 @@ pub struct Appended {
     pub leader_epoch: LeaderEpoch,
     /// The in-sync replicas at the time of the acknowledgement.
     pub isr: Vec<BrokerId>,
-    /// These records were sent before, by an idempotent producer or with the same idempotency key.
-    /// This is where they were put then.
+    /// Whether the records were already sent before, by an idempotent producer or with the same
+    /// idempotency key. If so, the other fields describe the original append.
     #[serde(default)]
     pub duplicate: bool,
 }
@@ -50,8 +50,8 @@ pub enum AppendError {
     /// An idempotent producer's sequence does not follow its previous records. Definite.
     #[error("the records are out of order: the producer's next sequence is {expected}")]
     OutOfOrder {
-        /// The sequence after the last one in the log; 4294967296 if this producer epoch has none
-        /// left.
+        /// The sequence after the last one in the log, or 4294967296 if this producer epoch has
+        /// used all sequences.
         expected: u64,
     },
     /// A producer with the same id and a higher epoch has taken over. Definite.
@@ -60,9 +60,9 @@ pub enum AppendError {
         /// The higher epoch.
         epoch: u16,
     },
-    /// The log holds later records of an idempotent producer's epoch, and these are not among those
-    /// that are remembered: they were stored and forgotten, or the later ones overtook them.
-    /// Nothing was written.
+    /// The log holds later records of this idempotent producer's epoch, and these records are not
+    /// among the tracked batches. Either they were stored and are no longer tracked, or the later
+    /// records overtook them. This request wrote nothing.
     #[error(
         "later records of this producer are already stored, so this request wrote nothing. Either an \
          earlier attempt already stored these records, or a later batch overtook them and they were never \
@@ -79,8 +79,8 @@ pub enum AppendError {
         "the topic's partitions changed while a request with this idempotency key was in flight"
     )]
     Repartitioned,
-    /// The producer's transaction has ended or does not include the partition, or its records lie
-    /// outside its open one. Definite.
+    /// The producer's transaction has ended or does not include the partition, or the records do
+    /// not belong to its open transaction. Definite.
     #[error("the records do not belong to the producer's open transaction")]
     NotInTransaction,
     /// The storage is full. Definite.

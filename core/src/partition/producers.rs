@@ -1,9 +1,9 @@
-//! Idempotent producers: which batches of each the log holds, so that a batch that is sent again is
-//! answered and not appended again (P1).
+//! Tracks which batches of each idempotent producer the log holds, so that a retried batch is
+//! acknowledged without being appended again (P1).
 //!
-//! What is remembered follows from the log alone: every replica enters a batch as it appends it, so
-//! a new leader knows what the old one knew of all that is committed. After KIP-98, but by count
-//! instead of by time: no clock decides.
+//! The state is derived from the log alone. Every replica tracks a batch as it appends it, so a new
+//! leader knows as much about committed batches as the old one did. This follows KIP-98, but
+//! producers are evicted by count instead of by time, so no decision depends on a clock.
 
 use super::transactions::{TransactionBatch, Transactions};
 use super::{AppendError, WriteId};
@@ -37,8 +37,8 @@ impl ProducerBatch {
         })
     }
 
-    /// The sequence after the last record's. One more than the largest sequence if the term has
-    /// used all.
+    /// Returns the sequence after the last record's. If the epoch has used all sequences, this is
+    /// one more than the largest.
     fn next_sequence(&self) -> u64 {
         u64::from(self.producer.first_sequence) + u64::from(self.count)
     }
@@ -58,8 +58,8 @@ pub(super) enum Verdict {
     Refused(AppendError),
 }
 
-/// Orders producers of different partitions by their last batch: the write that appended it, or
-/// `None` for one that was found on disk, and then its timestamp.
+/// Orders producers of different partitions by their last batch. It consists of the write that
+/// appended the batch (`None` if it was loaded from disk) and the batch's timestamp.
 pub(super) type LastUse = (Option<WriteId>, i64);
 
 /// All idempotent producers of one log.
@@ -100,9 +100,11 @@ impl Producers {
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
-    /// Enters a batch that is appended. Returns of whom everything below an offset is forgotten:
-    /// batches that may still be cut off the log are kept, and [`PRODUCER_BATCHES_MAX`] below them,
-    /// so that a cut uncovers what was known before.
+    /// Tracks an appended batch. Returns producers, each with the offset below which its batches
+    /// are no longer tracked.
+    ///
+    /// Batches that may still be truncated are kept, plus [`PRODUCER_BATCHES_MAX`] batches before
+    /// them, so that a truncation restores the earlier state.
     pub(super) fn enter(
         &mut self,
         batch: &Batch,
@@ -167,8 +169,8 @@ impl Producers {
             .map(|(.., last_use)| last_use)
     }
 
-    /// Forgets that producer. Returns it, and the offset below which its batches are to be removed
-    /// from the disk.
+    /// Evicts the producer that has been idle longest. Returns its id, and the offset below which
+    /// its batch metadata must be removed from disk.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let (last, id, _) = self.find_idlest(high_watermark)?;
         self.by_last.remove(&last);
@@ -207,12 +209,12 @@ impl Producers {
         }
     }
 
-    /// Judges a batch against what the log, which starts at `log_start`, holds of its producer.
+    /// Checks a batch against the tracked batches of its producer. The log starts at `log_start`.
     ///
-    /// A higher epoch begins anew, and ends the lower ones. An HTTP producer may begin with any
-    /// sequence. A Kafka producer sends several batches at once, so it must begin with 0, or its
-    /// second batch could overtake a first one that was refused. The exception is an unknown
-    /// producer that the log may have forgotten.
+    /// A higher epoch starts a new sequence and fences the lower epochs. An HTTP producer may start
+    /// with any sequence. A Kafka producer has several batches in flight, so it must start with 0.
+    /// Otherwise its second batch could overtake a first one that was rejected. The exception is an
+    /// unknown producer that may have been evicted.
     pub(super) fn judge(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let begin = || match producer.is_kafka() && producer.first_sequence != 0 {
             true => Verdict::Refused(AppendError::OutOfOrder { expected: 0 }),
@@ -240,8 +242,8 @@ impl Producers {
             return Verdict::Refused(AppendError::ProducerFenced { epoch });
         }
         let next = last.next_sequence();
-        // How far a sequence is ahead of the next one that is expected; negative for those that
-        // were used.
+        // How far a sequence is ahead of the next expected one. Negative for sequences that were
+        // already used.
         let ahead = |sequence: u32| producer.ahead(sequence, next);
         let first = ahead(producer.first_sequence);
         let end = first + i64::from(count);
@@ -267,8 +269,8 @@ impl Producers {
                 base_offset: batch.base_offset + into,
                 timestamp_ms: batch.timestamp_ms,
             },
-            // Kafka clients take a duplicate for success, and older brokers would pass it on as
-            // one.
+            // Kafka clients treat a duplicate error as success, and older brokers would pass it on
+            // as one.
             None if producer.is_kafka() => {
                 Verdict::Refused(AppendError::OutOfOrder { expected: next })
             }

@@ -1,9 +1,9 @@
-//! The idempotency keys that all replicas of a broker remember; see [`crate::dedup`].
+//! The idempotency keys that all replicas of a broker remember. See [`crate::dedup`].
 //!
-//! A replica enters receipts as it appends their batch, and removes them if the batch is truncated,
+//! A replica adds receipts as it appends their batch, and removes them if the batch is truncated,
 //! so a new leader knows every committed key. Retention and compaction do not remove them. One
-//! index covers all partitions, because the same key with other records may go to another
-//! partition.
+//! index covers all partitions, because a request with the same key but different records may go to
+//! another partition.
 
 use super::{AppendError, Replicas};
 use crate::Mono;
@@ -14,14 +14,14 @@ use crate::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The memory that a receipt takes with its index entry, and that a row takes beside its receipts,
-/// bytes.
+/// The memory that a receipt uses with its index entry, in bytes. `ROW_WEIGHT` is the overhead of a
+/// row beyond its receipts.
 const RECEIPT_WEIGHT: usize = 128;
 const ROW_WEIGHT: usize = 384;
 /// How often expired rows are removed.
 const SWEEP_MS: u64 = 1_000;
 
-// Compaction can join any number of batches into one gap, which is then sent with all their
+// Compaction can merge any number of batches into one gap, which is then sent with all their
 // receipts.
 const _: () = assert!(
     DEDUP_BYTES_MAX / RECEIPT_WEIGHT * codec::RECEIPT_BYTES + 4 * REPLICATE_ITEM_BYTES
@@ -117,8 +117,8 @@ impl Table {
         stored
     }
 
-    /// Keeps the bound at the expense of the topic that takes the most memory, so that a busy topic
-    /// evicts only its own keys.
+    /// Enforces the memory limit by evicting from the topic that uses the most memory, so that a
+    /// busy topic evicts only its own keys.
     fn evict(&mut self, now: Mono) {
         while self.bytes > DEDUP_BYTES_MAX
             && let Some((_, topic)) = self.by_size.last()
@@ -193,8 +193,8 @@ impl Table {
             .map(|(.., id)| *id)
     }
 
-    /// Returns a batch of the log as it is sent to a follower: with its receipts, and with what is
-    /// left of their window.
+    /// Returns a batch as it is sent to a follower, with its receipts and the remaining time of
+    /// their window.
     pub(super) fn attach(&self, now: Mono, partition: TopicPartition, batch: &Batch) -> Batch {
         let rows = self
             .within(partition, batch.base_offset()..batch.end_offset())
@@ -253,8 +253,8 @@ pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) 
 }
 
 impl Replicas {
-    /// Returns what a key was used for in any partition for which this broker is in sync. Other
-    /// replicas may hold records that will be truncated.
+    /// Returns how a key was used in any partition for which this broker is in sync. Replicas that
+    /// are out of sync are ignored, because they may hold records that will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
         let is_in_sync = |row: &Row| {
             self.entry(row.partition)
@@ -274,11 +274,12 @@ impl Replicas {
         }
     }
 
-    /// Returns the offset and timestamp of a piece that the log already holds; `None` for one that
-    /// is to be appended.
+    /// Returns the offset and timestamp of a piece that the log already holds, or `None` if the
+    /// piece must be appended.
     ///
     /// # Errors
-    /// If its key was used for another request, or for one that was divided in another way.
+    /// Fails if the key was used for a different request, or for a request that was partitioned
+    /// differently.
     pub(super) fn judge_claim(
         &self,
         partition: TopicPartition,

@@ -25,8 +25,8 @@ impl Replicas {
             .get(&self.config.me)
             .filter(|entry| entry.run_id == self.config.run_id);
         let Some(mine) = mine.map(|entry| entry.broker_epoch) else {
-            // Before registration there is nothing to do yet; afterwards a newer process has this
-            // id, and this one may not serve any more.
+            // Before this process has registered, there is nothing to do. After that, a newer
+            // process has taken over the broker id, and this process must stop serving.
             if self.registered.take().is_some() {
                 let all: Vec<_> = self.replicas.keys().copied().collect();
                 all.into_iter()
@@ -38,8 +38,8 @@ impl Replicas {
         let first = self.registered.replace(mine).is_none();
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !first);
-        // A replica that is missing at the start may have been lost. One that is placed here later
-        // is new.
+        // A replica that is missing at startup may have been lost. A replica that is assigned to
+        // this broker later is new.
         let completeness = if first {
             Completeness::Unknown
         } else {
@@ -118,8 +118,8 @@ impl Replicas {
         }
     }
 
-    /// Begins the term whose epoch was adopted last. R4: only ever with a leader epoch above all
-    /// that were known before.
+    /// Starts leading in the most recently adopted epoch. R4: that epoch is always above all
+    /// previously known leader epochs.
     pub(super) fn lead(&mut self, partition: TopicPartition, image: &Image) {
         let (Some(topic), Some(entry)) = (
             image.topics.get(&partition.topic),
@@ -214,8 +214,8 @@ impl Replicas {
         }
     }
 
-    /// T1: only a tombstone licenses deletion; data of a topic that is merely missing is kept, out
-    /// of use.
+    /// Handles topics that the image does not have. T1: only a tombstone permits deletion. The data
+    /// of a topic that is merely missing is kept offline.
     fn forget_unknown_topics(&mut self, before: Option<&Image>, image: &Image) {
         let missing = |id: &TopicId| !image.topics.contains_key(id);
         let suspects: BTreeSet<TopicId> = match before {
@@ -274,8 +274,8 @@ impl Replicas {
         }
     }
 
-    /// Changes what a replica does. Of a leader's publishers, those whose records are in the log
-    /// can't be told whether they are kept; those whose records are not were definitely refused.
+    /// Changes a replica's role. When a leader steps down, publishes that are already in the log
+    /// get an unknown outcome. Publishes that are not yet in the log are definitely rejected.
     pub(super) fn set_part(
         &mut self,
         partition: TopicPartition,

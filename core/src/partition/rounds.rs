@@ -1,16 +1,18 @@
-//! When a leader starts its next commit. A commit costs every replica about the same for few
-//! records as for many, and all partitions share the disk and the links. So records of all
-//! partitions wait while one commit is in flight, and then briefly for the publishers that it
-//! acknowledged. Otherwise two halves of the publishers would take turns.
+//! Decides when a leader starts its next commit (group commit).
+//!
+//! A commit costs every replica about the same for few records as for many, and all partitions
+//! share the disk and the links. So the records of all partitions wait while one commit is in
+//! flight. They then wait briefly for the publishers that this commit acknowledged to publish
+//! again. Otherwise the publishers would split into two halves that take turns.
 
 use crate::Mono;
 use crate::limits::GATHER_BYTES_MAX;
 
-/// How long records wait for a commit of other partitions, whose followers may be slower than
-/// theirs.
+/// The maximum time that records wait for a commit of other partitions, whose followers may be
+/// slower than their own.
 pub(super) const IN_FLIGHT_MS: u64 = 10;
-/// Records wait for publishers that were just acknowledged for twice as long as that commit took,
-/// within these bounds: a busy machine slows both down.
+/// The bounds of the wait for publishers that were just acknowledged. The wait is twice the
+/// duration of the last commit, because a busy machine slows down both commits and publishers.
 pub(super) const RETURN_MS_MIN: u64 = 2;
 pub(super) const RETURN_MS_MAX: u64 = 8;
 /// The maximum number of consecutive commits after which the leader does not wait for publishers.
@@ -71,8 +73,8 @@ impl Rounds {
         );
     }
 
-    /// Returns whether waiting records may be appended now. To be called once in each step, with
-    /// the publishers that it acknowledged.
+    /// Returns whether waiting records may be appended now. Must be called once in each step, with
+    /// the number of publishes that the step acknowledged.
     pub(super) fn is_open(&mut self, now: Mono, acknowledged: usize) -> bool {
         self.await_publishers(now, acknowledged);
         match self.phase {
@@ -89,8 +91,8 @@ impl Rounds {
                     return false;
                 }
                 let longer = (2 * self.skipped_last + 1).min(SKIPPED_MAX);
-                // Publishers at a fixed rate bring two thirds as many records in this time, and
-                // gain nothing by waiting.
+                // Require three quarters. Publishers at a fixed rate send two thirds as many
+                // records in this time, and gain nothing from the wait.
                 self.skipped_last = if 4 * returned >= 3 * acknowledged {
                     0
                 } else {

@@ -15,9 +15,9 @@ use std::sync::Arc;
 pub enum Input {
     /// A newer committed image to apply.
     Image(Arc<Image>),
-    /// A publisher's records. Kept until [`Input::Flush`], then merged with others of the partition
-    /// into one batch, unless they are an idempotent producer's: those are appended alone, or not
-    /// at all if the log holds them.
+    /// A publisher's records. They are held until [`Input::Flush`], and then merged with the
+    /// partition's other appends into one batch. An idempotent producer's records are appended as
+    /// their own batch, or not at all if the log already holds them.
     Append {
         /// Identifies the append in [`Action::Acked`].
         ticket: Ticket,
@@ -30,24 +30,22 @@ pub enum Input {
         /// these records of an idempotent producer.
         expected_offset: Option<Offset>,
     },
-    /// A batch from a backup. As [`Input::Append`] with `acks=all`, but it keeps its offsets and
-    /// timestamps, and is refused unless the log ends at its base offset.
+    /// A batch from a backup. Like [`Input::Append`] with `acks=all`, but the batch keeps its
+    /// offsets and timestamps, and is rejected unless the log ends at its base offset.
     Restore {
         /// Identifies the append in [`Action::Acked`].
         ticket: Ticket,
         partition: TopicPartition,
         batch: Batch,
     },
-    /// The inbox is drained: place, write and push what was appended. Records may keep gathering
-    /// while an earlier commit is in flight.
+    /// The inbox is drained, so the gathered records can be assigned offsets, written and
+    /// replicated. Records may keep gathering while an earlier commit is in flight.
     Flush {
         /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
     /// An [`Action::Write`] is synced. Writes complete in order.
-    Written {
-        id: WriteId,
-    },
+    Written { id: WriteId },
     /// A replication request from a leader. It always gets exactly one [`Action::Answer`].
     Request {
         /// Matches the response to this request.
@@ -72,13 +70,14 @@ pub enum Input {
         partition: TopicPartition,
         /// The start offset of the load.
         from: Offset,
-        /// Whole batches, contiguous, the first of which contains `from`; empty if the log could
-        /// not be read.
+        /// Whole, contiguous batches. The first contains `from`. Empty if the log could not be
+        /// read.
         batches: Vec<Batch>,
     },
-    /// Retention or a request deletes the records below an offset: the log is to start there, or at
-    /// the high watermark if that is lower. Done by the leader only; followers do as it does.
-    /// [`ReplicaView::low_watermark`] shows when it is durable.
+    /// Deletes the records below an offset, for retention or on request. The log then starts at
+    /// that offset, or at the high watermark if that is lower. Only the leader handles this input,
+    /// and followers adopt its log start. [`ReplicaView::low_watermark`] shows when the deletion is
+    /// durable.
     Trim {
         partition: TopicPartition,
         /// The leader epoch in which the offset was determined.
@@ -86,25 +85,22 @@ pub enum Input {
         /// The new log start. It may lie inside a batch, which then stays on disk.
         to: Offset,
     },
-    /// Does this broker still lead, in this term? Answered by one [`Action::Confirmed`]: at once if
-    /// it knows that it does not, else when every in-sync replica has taken a request sent after
-    /// this input, or leadership ends. Whoever wants to wait for a shorter time stops listening.
+    /// Asks whether this broker still leads in the given epoch. The result is exactly one
+    /// [`Action::Confirmed`]. It is immediate if the broker knows that it does not lead. Otherwise
+    /// it comes when every in-sync replica has accepted a request that was sent after this input,
+    /// or when leadership ends. A caller that needs a timeout must stop waiting on its own.
     Confirm {
         /// Matches the result to this input.
         ticket: Ticket,
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
     },
-    /// Whether this broker's storage takes writes. Without them publishers and followers' appends
-    /// are refused.
-    Storage {
-        healthy: bool,
-    },
+    /// Reports whether this broker's storage accepts writes. If it does not, publishes and appends
+    /// as a follower are rejected.
+    Storage { healthy: bool },
     /// Reports whether the groups' topic still accepts writes while the storage is full for all
     /// other topics.
-    Reserve {
-        available: bool,
-    },
+    Reserve { available: bool },
     /// A log comparison message from another broker.
     Compare {
         /// The authenticated sender.
@@ -120,8 +116,8 @@ pub enum Input {
 /// What the shell must do, in order.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Write in one transaction, sync, then give [`Input::Written`]. Later writes may be issued
-    /// before. If it fails for good, the process stops.
+    /// Write in one transaction, sync, and then send [`Input::Written`]. Later writes may be issued
+    /// before this one completes. If it fails permanently, the process stops.
     Write {
         /// Identifies the write in its completion.
         id: WriteId,

@@ -1,9 +1,10 @@
-//! Which of two logs holds all committed records, given that at least one of them is intact (R7).
+//! Decides which of two logs holds all committed records, given that at least one of them is intact
+//! (R7).
 //!
-//! If one log is a prefix of the other, the longer one does. If they differ at an offset, the
+//! If one log is a prefix of the other, the longer one wins. If they differ at an offset, the
 //! record that the newer leader had wins, because every leader has all committed records. The epoch
-//! in which a record was written does not show that: a later leader may have committed an older
-//! record, and damage may have undone the truncation that this caused.
+//! in which a record was written does not identify that leader. A later leader may have committed
+//! an older record, and corruption may have undone the truncation that this caused.
 
 use crate::ids::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -81,8 +82,8 @@ impl LogSummary {
         )
     }
 
-    /// A log that has started over knows no epoch below its start. Those records are deleted, so
-    /// any log counts as equal there.
+    /// Returns the offset below which this log's epochs are unknown. A log that was reset knows no
+    /// epoch below its start. Those records are deleted, so any log counts as equal there.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

@@ -1,5 +1,5 @@
-//! The newest batches of a led partition, kept in memory so that followers that keep up never cost
-//! a read.
+//! The newest batches of a led partition, kept in memory so that followers that keep up never cause
+//! a disk read.
 
 use crate::ids::Offset;
 use crate::limits::TAIL_BYTES_MAX;
@@ -14,8 +14,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Adds the newest batch. Past the bound the oldest go; one batch larger than the bound is kept
-    /// until the next.
+    /// Adds the newest batch, and evicts the oldest ones above the size limit. A single batch that
+    /// exceeds the limit is kept until the next one arrives.
     pub(super) fn push(&mut self, batch: Batch) {
         self.bytes += batch.bytes().len();
         self.batches.push_back(batch);
@@ -50,8 +50,8 @@ impl Tail {
         }
     }
 
-    /// Returns the batches from the one that contains `offset` on; `None` if that one is not in
-    /// memory.
+    /// Returns the batches starting with the one that contains `offset`, or `None` if that batch is
+    /// not in memory.
     pub(super) fn from(&self, offset: Offset) -> Option<impl Iterator<Item = &Batch>> {
         let skipped = self
             .batches

@@ -1,5 +1,5 @@
-//! The machines of a small cluster against each other: the scenarios of `tests/README.md` that
-//! concern replication, and random interleavings.
+//! Tests that run the state machines of a small cluster together: the replication scenarios of
+//! `tests/README.md`, and random interleavings.
 #![allow(clippy::unwrap_used)]
 
 mod catch_up;

@@ -1,10 +1,10 @@
-//! The pace at which followers outside the ISR catch up while clients publish.
+//! Throttles the catch-up of followers outside the ISR while clients publish.
 //!
-//! Catching up competes with publishes for the link, the disks and the processors, so the link
-//! pauses it in proportion to the time that it took. That needs no configured rate, and adapts to
-//! the hardware. Bytes that are published to the lagging partitions meanwhile cause no pause. The
-//! backlog therefore shrinks at any publish rate at which it would shrink without the throttle, and
-//! at least a fifth as fast.
+//! Catch-up competes with publishes for the link, the disks and the CPUs, so the link pauses after
+//! each transfer in proportion to the transfer's duration. That needs no configured rate, and
+//! adapts to the hardware. Bytes that are published to the lagging partitions in the meantime cause
+//! no pause. The backlog therefore shrinks at any publish rate at which it would shrink without the
+//! throttle, and at least a fifth as fast.
 
 use crate::Mono;
 use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX};
@@ -18,8 +18,8 @@ const PUBLISHING_MS: u64 = 100;
 /// The bytes of each request that cause no pause, because they delay other traffic no more than a
 /// publish does.
 const FREE_BYTES: usize = 64 << 10;
-/// The most that can be published during one transfer and its pause, at a rate that a follower can
-/// sustain.
+/// The maximum credit: the bytes that can be published during one transfer and its pause, at a rate
+/// that a follower can sustain.
 const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 
 /// The throttle of one link.
@@ -48,8 +48,8 @@ impl Throttle {
         self.busy_since = now;
     }
 
-    /// Notes that the follower has responded to `bytes` of catch-up. Returns the end of the pause,
-    /// if one is due.
+    /// Records that the follower has acknowledged `bytes` of catch-up data. Returns the end of the
+    /// pause, if one is needed.
     pub(super) fn charge(
         &mut self,
         bytes: usize,

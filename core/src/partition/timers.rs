@@ -4,8 +4,8 @@ use crate::Mono;
 use crate::ids::{BrokerId, TopicPartition};
 use std::collections::BTreeSet;
 
-/// What falls due. Entries are never removed early: the owner keeps the time that counts, and
-/// ignores other firings.
+/// A kind of timer. Entries are never cancelled. Instead, the owner stores the current deadline and
+/// ignores stale firings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// Send a request over each idle link.

@@ -99,7 +99,8 @@ impl ReplicaView {
             && !batch.is_marker()
     }
 
-    /// Returns the end of the run of aborted records and abort markers that contains an offset, or else that offset.
+    /// Returns the end of the run of aborted records and abort markers that contains an offset, or
+    /// else that offset.
     pub fn after_aborted(&self, offset: Offset) -> Offset {
         self.transactions
             .0
@@ -170,7 +171,8 @@ impl Transactions {
         self.0.as_ref()?.known.open.get(&producer_id).copied()
     }
 
-    /// Forgets batches at and above the log's new end. They are above the high watermark, so none is stable.
+    /// Forgets batches at and above the log's new end. They are above the high watermark, so none
+    /// is stable.
     pub(super) fn truncate(&mut self, to: Offset) {
         let Some(state) = &mut self.0 else { return };
         state.unstable.retain(|batch| batch.base_offset < to);

@@ -1,4 +1,5 @@
-//! One-way messages between brokers, carried by `POST /internal/notices`. They may be lost, repeated or reordered.
+//! One-way messages between brokers, carried by `POST /internal/notices`. They may be lost,
+//! repeated or reordered.
 
 use crate::control::image::Image;
 use crate::health::report::Report;
@@ -6,7 +7,8 @@ use crate::ids::{BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, TopicPartition};
 use crate::partition::summary::LogSummary;
 use serde::{Deserialize, Serialize};
 
-/// Brokers that support this feature level understand notices. The cluster need not have reached it.
+/// Brokers that support this feature level understand notices. The cluster need not have reached
+/// it.
 const NOTICE_LEVEL: u16 = 9;
 
 /// The body of a request.

@@ -201,7 +201,8 @@ struct Faults {
     restart: f64,
 }
 
-/// Offers each broker `offered(broker, now)` bytes per second, and returns the bytes that each admitted and refused.
+/// Offers each broker `offered(broker, now)` bytes per second, and returns the bytes that each
+/// admitted and refused.
 fn run(
     rng: &mut StdRng,
     brokers: usize,

@@ -87,7 +87,8 @@ pub struct KafkaSizes {
     pub record_bytes_max: usize,
     /// The largest combined size of key and headers in any record.
     pub key_and_headers_bytes_max: usize,
-    /// Whether the batch exceeds the limits of a plain batch, and therefore needs [`LARGE_KAFKA_LEVEL`].
+    /// Whether the batch exceeds the limits of a plain batch, and therefore needs
+    /// [`LARGE_KAFKA_LEVEL`].
     pub is_large: bool,
     /// The uncompressed size of the batch.
     pub uncompressed_bytes: usize,
@@ -126,8 +127,9 @@ impl<'a> KafkaRecord<'a> {
         }
     }
 
-    /// Returns the headers, value kind and value of the plain record. A value is JSON if every reader can parse it, otherwise a
-    /// string if it is text, otherwise bytes. With `exact`, text stays bytes, so that Kafka clients would get it back unchanged.
+    /// Returns the headers, value kind and value of the plain record. A value is JSON if every
+    /// reader can parse it, otherwise a string if it is text, otherwise bytes. With `exact`, text
+    /// stays bytes, so that Kafka clients would get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
         let Some(value) = self.value else {
@@ -274,7 +276,8 @@ impl Batch {
         Some(batches)
     }
 
-    /// Checks a Kafka batch in its stored form, which may be sparse, as [`Batch::of_kafka`] does, but with any number of headers.
+    /// Checks a Kafka batch in its stored form, which may be sparse, as [`Batch::of_kafka`] does,
+    /// but with any number of headers.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].

@@ -32,7 +32,8 @@ impl Batch {
         }
     }
 
-    /// Returns the result of `change` with this batch's receipts. Every method that changes a batch's bytes drops them.
+    /// Returns the result of `change` with this batch's receipts. Every method that changes a
+    /// batch's bytes drops them.
     #[must_use]
     pub fn keeping_receipts(mut self, change: impl FnOnce(Self) -> Self) -> Self {
         let receipts = self.receipts.take();

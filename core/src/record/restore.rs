@@ -10,7 +10,8 @@ use std::ops::Range;
 const GAP_OFFSETS_MAX: u32 = i32::MAX.cast_unsigned();
 
 impl Batch {
-    /// Returns the batch without its producer's id, epoch and sequence, which could be used to fence that producer.
+    /// Returns the batch without its producer's id, epoch and sequence, which could be used to
+    /// fence that producer.
     #[must_use]
     pub fn without_producer(&self) -> Self {
         if self.producer_id().is_nil() {

@@ -7,7 +7,8 @@ use crate::ids::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::ops::Range;
 
-/// A batch is split at every multiple of this, so that a read in the middle need not convert what comes before.
+/// A batch is split at every multiple of this, so that a read in the middle need not convert what
+/// comes before.
 const WINDOW: u32 = BATCH_RECORDS_MAX as u32;
 
 impl Batch {

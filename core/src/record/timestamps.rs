@@ -1,4 +1,5 @@
-//! Searching records by the timestamps that Kafka clients see. Producers choose them, so they need not rise with offsets.
+//! Searching records by the timestamps that Kafka clients see. Producers choose them, so they need
+//! not rise with offsets.
 
 use super::{Batch, BatchError, kafka};
 use crate::ids::{LeaderEpoch, Offset};
@@ -35,7 +36,8 @@ pub struct TimeSearch {
 }
 
 impl TimeSearch {
-    /// Begins a search among these offsets. A negative timestamp means that a record has none, and is never the greatest.
+    /// Begins a search among these offsets. A negative timestamp means that a record has none, and
+    /// is never the greatest.
     pub fn new(query: TimeQuery, offsets: Range<Offset>) -> Self {
         let (stops_at_first, floor_ms) = match query {
             TimeQuery::AtOrAfter(ms) => (true, ms),
@@ -59,7 +61,8 @@ impl TimeSearch {
         }
     }
 
-    /// Returns the lowest timestamp that could still change the result, or `None` if the result is final.
+    /// Returns the lowest timestamp that could still change the result, or `None` if the result is
+    /// final.
     pub fn floor_ms(&self) -> Option<i64> {
         self.floor_ms
     }

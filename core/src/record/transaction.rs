@@ -145,7 +145,8 @@ impl Batch {
             .is_some_and(|(_, part)| part != Part::Records)
     }
 
-    /// Returns records of a committed transaction as ordinary ones, which need no marker. Other batches stay as they are.
+    /// Returns records of a committed transaction as ordinary ones, which need no marker. Other
+    /// batches stay as they are.
     #[must_use]
     pub fn without_transaction(&self) -> Self {
         if !matches!(self.transaction(), Some((_, Part::Records))) {

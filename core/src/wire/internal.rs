@@ -351,7 +351,8 @@ impl Registration {
     }
 }
 
-/// A leader's request to change the in-sync replicas of one partition. Everything in it must match the image.
+/// A leader's request to change the in-sync replicas of one partition. Everything in it must match
+/// the image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterIsr {
     /// The partition whose ISR is to change.

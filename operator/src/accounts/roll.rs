@@ -9,7 +9,8 @@ use pubsub_core::access::accounts::{AccountKeys, ServiceAccounts};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Covers the delay of a watch, and the difference between the clocks of the operator and the API server.
+/// Covers the delay of a watch, and the difference between the clocks of the operator and the API
+/// server.
 const MARGIN_MS: i64 = 10_000;
 
 /// The accounts of one namespace.

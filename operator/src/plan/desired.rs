@@ -71,7 +71,8 @@ pub fn listed(differences: &[Difference]) -> String {
         .join(", ")
 }
 
-/// Returns the options that go with the creation of a topic, or with a change that corrects these differences.
+/// Returns the options that go with the creation of a topic, or with a change that corrects these
+/// differences.
 pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
     let partitioner = spec.partitioner.map(|partitioner| match partitioner {
         crd::Partitioner::Crc32c => Partitioner::Crc32c,

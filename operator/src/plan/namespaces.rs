@@ -1,8 +1,8 @@
-//! Whether a namespace may acquire a topic. Records pass between namespaces only with the consent of the owner
-//! (`spec.transferTo`) or of the administrator. Pure.
+//! Whether a namespace may acquire a topic. Records pass between namespaces only with the consent
+//! of the owner (`spec.transferTo`) or of the administrator. Pure.
 //!
-//! A topic and its dead-letter topic count as one: brokers copy records from the first to the second, and a grant to read the
-//! first covers the second.
+//! A topic and its dead-letter topic count as one: brokers copy records from the first to the
+//! second, and a grant to read the first covers the second.
 
 use super::{Claim, Objection};
 use crate::owner::Assignment;
@@ -30,7 +30,8 @@ pub(super) fn check(
     let companion = claim.companion.as_ref();
     let assignment = topic.and_then(assignment);
     if name.ends_with(DEAD_LETTERS) {
-        // Brokers create it without an owner. Unless it was assigned, it belongs to the namespace of its source.
+        // Brokers create it without an owner. Unless it was assigned, it belongs to the namespace
+        // of its source.
         return match (companion, topic) {
             (Some(source), _) if assignment.is_none() => allowed(name, source, claim),
             (_, Some(topic)) => allowed(name, topic, claim),
@@ -53,7 +54,8 @@ fn assignment(topic: &TopicDescription) -> Option<Assignment> {
     topic.config.owner.as_ref().and_then(Assignment::read)
 }
 
-/// Checks that the records of `holder`, which is the topic `name` or its companion, may go to the claiming object.
+/// Checks that the records of `holder`, which is the topic `name` or its companion, may go to the
+/// claiming object.
 fn allowed(
     name: &str,
     holder: &TopicDescription,
@@ -110,7 +112,8 @@ mod tests {
             json!({"kind": "Topic", "namespace": "other", "transferTo": "n"}),
         ));
         let (absent, unmanaged) = (None, Some(None));
-        // The topic, its companion, and the objection for an ordinary namespace and for one that may adopt unmanaged topics.
+        // The topic, its companion, and the objection for an ordinary namespace and for one that
+        // may adopt unmanaged topics.
         let cases = [
             ("jobs", absent.clone(), absent.clone(), None, None),
             ("jobs", of("n"), absent.clone(), None, None),

@@ -1,4 +1,5 @@
-//! Whether a Topic is being deleted only because its CRD is. The object itself looks the same in both cases.
+//! Whether a Topic is being deleted only because its CRD is. The object itself looks the same in
+//! both cases.
 
 use super::Pass;
 use crate::crd::Topic;
@@ -6,7 +7,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::{Api, CustomResourceExt, Resource};
 use std::time::Duration;
 
-/// How far an API server's discovery document may lag behind a CRD. It is updated from a watch, usually within milliseconds.
+/// How far an API server's discovery document may lag behind a CRD. It is updated from a watch,
+/// usually within milliseconds.
 const DISCOVERY_LAG_MAX: Duration = Duration::from_secs(3);
 
 impl Pass<'_> {
@@ -15,7 +17,8 @@ impl Pass<'_> {
         let api: Api<CustomResourceDefinition> = Api::all(self.context.kube.clone());
         let deleted = match api.get_metadata(Topic::crd_name()).await {
             Ok(definition) => {
-                // If a CRD is removed by force, its objects stay in etcd and reappear when it is installed again.
+                // If a CRD is removed by force, its objects stay in etcd and reappear when it is
+                // installed again.
                 let is_reinstalled = definition.metadata.creation_timestamp
                     >= self.topic.metadata.deletion_timestamp;
                 Ok(is_reinstalled || definition.metadata.deletion_timestamp.is_some())
@@ -33,9 +36,11 @@ impl Pass<'_> {
         }
     }
 
-    /// Every account may read the discovery document, which omits the verb `create` for a terminating CRD.
+    /// Every account may read the discovery document, which omits the verb `create` for a
+    /// terminating CRD.
     async fn is_terminating_in_discovery(&self) -> Result<bool, kube::Error> {
-        // A deletion increments the generation, so objects that are deleted together share this wait.
+        // A deletion increments the generation, so objects that are deleted together share this
+        // wait.
         tokio::time::sleep_until(self.job.generation_since + DISCOVERY_LAG_MAX).await;
 
         let served = self

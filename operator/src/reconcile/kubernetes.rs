@@ -147,7 +147,8 @@ where
     apply_status_if_unchanged(api, &identity, status).await
 }
 
-/// As [`apply_status`], but fails with a conflict if the object was written since it was read, perhaps by another operator.
+/// As [`apply_status`], but fails with a conflict if the object was written since it was read,
+/// perhaps by another operator.
 pub(crate) async fn apply_status_if_unchanged<K>(
     api: &Api<K>,
     object: &ObjectMeta,

@@ -17,7 +17,8 @@ use pubsub_core::access::source_topic;
 use pubsub_core::ids::TopicName;
 use tracing::warn;
 
-/// Returns the names under which the namespace may already have the object's records, best first, and the name for a new topic.
+/// Returns the names under which the namespace may already have the object's records, best first,
+/// and the name for a new topic.
 fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> (Vec<String>, String) {
     let new = prefixed(tenancy.prefix(namespace), topic.declared_name());
     let mut earlier = vec![
@@ -84,8 +85,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Returns whether the namespace is about to get a prefix. A `Tenant` that was applied together with this object may not have
-    /// come through the watch yet.
+    /// Returns whether the namespace is about to get a prefix. A `Tenant` that was applied together
+    /// with this object may not have come through the watch yet.
     async fn awaits_tenant(&self) -> Result<bool, kube::Error> {
         let (tenancy, namespace) = (&self.job.tenancy, &self.me.namespace);
         match tenancy.standing(namespace) {
@@ -100,7 +101,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the first of these topics that belongs to the namespace. A dead-letter topic without an owner follows its source.
+    /// Returns the first of these topics that belongs to the namespace. A dead-letter topic without
+    /// an owner follows its source.
     async fn first_of_namespace(&self, names: Vec<String>) -> Result<Option<String>, Outcome> {
         for name in names {
             let source = Some(source_topic(&name)).filter(|source| *source != name);
@@ -149,8 +151,8 @@ impl Pass<'_> {
         })
     }
 
-    /// Handles an object of a namespace that is not served. It loses its finalizer and keeps its topic. If the operator of another
-    /// release manages it, nothing is written.
+    /// Handles an object of a namespace that is not served. It loses its finalizer and keeps its
+    /// topic. If the operator of another release manages it, nothing is written.
     pub(super) async fn ignore(&mut self) -> Result<Again, kube::Error> {
         let before = self.topic.status.clone().unwrap_or_default();
         let is_marked = before

@@ -1,4 +1,5 @@
-//! The requests that scaling sends to the brokers. Each names the cluster, so a broker of another one rejects it.
+//! The requests that scaling sends to the brokers. Each names the cluster, so a broker of another
+//! one rejects it.
 
 use anyhow::Context;
 use http::{HeaderValue, Method};

@@ -36,7 +36,8 @@ impl Identity {
     }
 }
 
-/// Checks that the cluster that responded is the StatefulSet's. It may replace the recorded one once that has no volume left.
+/// Checks that the cluster that responded is the StatefulSet's. It may replace the recorded one
+/// once that has no volume left.
 ///
 /// `claims` maps the UIDs of the existing claims to their names.
 pub(super) fn check(

@@ -1,4 +1,5 @@
-//! One pass over a managed StatefulSet: apply the manifest, expand claims, and take one step of the plan.
+//! One pass over a managed StatefulSet: apply the manifest, expand claims, and take one step of the
+//! plan.
 
 use super::cluster::Cluster;
 use super::identity::{self, Identity};
@@ -283,8 +284,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the metadata that keeps upgrades, rollbacks and pruning from deleting the StatefulSet, and deletes it with the release.
-    /// Its owner is the headless Service, which exists in both modes.
+    /// Returns the metadata that keeps upgrades, rollbacks and pruning from deleting the
+    /// StatefulSet, and deletes it with the release. Its owner is the headless Service, which
+    /// exists in both modes.
     async fn tether(&self) -> anyhow::Result<Value> {
         let services: Api<Service> = Api::namespaced(self.context.kube.clone(), self.namespace());
         let service = services
@@ -367,7 +369,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Deletes the StatefulSet and leaves its pods running. The next pass creates one with the new claim template, which adopts them.
+    /// Deletes the StatefulSet and leaves its pods running. The next pass creates one with the new
+    /// claim template, which adopts them.
     async fn delete_without_pods(&self, live: &Value) -> anyhow::Result<()> {
         let api = statefulsets(self.context);
         // A dry run validates the new StatefulSet, because Kubernetes validates an object before it
@@ -461,7 +464,8 @@ impl Pass<'_> {
                     "is being expanded".to_owned(),
                 ))
             }
-            // The operator may not read storage classes, but the API server checks them, as it does resource quotas.
+            // The operator may not read storage classes, but the API server checks them, as it does
+            // resource quotas.
             Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {
                 let class = claim
                     .spec
@@ -492,7 +496,8 @@ impl Pass<'_> {
             .collect())
     }
 
-    /// Returns the brokers' claims by broker id. They are found by name, because one that was restored by hand may have no labels.
+    /// Returns the brokers' claims by broker id. They are found by name, because one that was
+    /// restored by hand may have no labels.
     async fn claims(&self) -> anyhow::Result<BTreeMap<u32, PersistentVolumeClaim>> {
         let claims = self
             .claim_api()

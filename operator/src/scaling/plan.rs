@@ -68,7 +68,8 @@ pub(super) enum Step {
     Done,
 }
 
-/// Returns the replica count for a StatefulSet that is new or stopped. It includes every broker that might hold records.
+/// Returns the replica count for a StatefulSet that is new or stopped. It includes every broker
+/// that might hold records.
 pub(super) fn starting_count(wanted: u32, pods: &BTreeSet<u32>, claims: &BTreeSet<u32>) -> u32 {
     if wanted == 0 {
         return 0;
@@ -174,7 +175,8 @@ fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen
     })
 }
 
-/// Returns a refusal if a drain that starts now would lower the replication factor of group offsets and delayed records.
+/// Returns a refusal if a drain that starts now would lower the replication factor of group offsets
+/// and delayed records.
 fn too_few_stay(
     wanted: u32,
     staying: &[&BrokerDescription],

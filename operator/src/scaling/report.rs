@@ -107,7 +107,8 @@ impl<'a> Report<'a> {
             info!(reason, detail = message, "scaling");
             EventType::Normal
         };
-        // The recorder counts events that differ only in their note as repetitions, and keeps the first note.
+        // The recorder counts events that differ only in their note as repetitions, and keeps the
+        // first note.
         let action = message[..message.floor_char_boundary(128)].to_owned();
         let event = Event {
             type_,
@@ -126,7 +127,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Writes the status if it has changed, and returns its phase. A part that is `None` was not examined.
+    /// Writes the status if it has changed, and returns its phase. A part that is `None` was not
+    /// examined.
     pub(super) async fn write(
         &self,
         wanted: Option<u32>,

@@ -323,7 +323,8 @@ mod tests {
 
     #[test]
     fn of_several_topics_that_name_one_object_the_current_one_counts() {
-        // The namespace, and two topics with the second at which their owner was created. The first is the right one.
+        // The namespace, and two topics with the second at which their owner was created. The first
+        // is the right one.
         for (namespace, topics) in [
             ("n", [("n.new", 2), ("n.old", 1)]),
             ("n", [("n.orders", 1), ("removed.trap", 2)]),

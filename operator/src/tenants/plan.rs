@@ -45,7 +45,8 @@ pub(super) enum Verdict {
     Abandoned,
 }
 
-/// Decides what to do. `found` is the brokers' tenant of that name, and `owners` has the owner of each topic.
+/// Decides what to do. `found` is the brokers' tenant of that name, and `owners` has the owner of
+/// each topic.
 pub(super) fn plan(
     object: &Tenant,
     home: &str,
@@ -130,7 +131,8 @@ fn wanted(object: &Tenant) -> Result<wire::Tenant, String> {
     Ok(tenant)
 }
 
-/// Returns whether the operator created a tenant for an object that is gone. `declared` has the prefix of each object, if known.
+/// Returns whether the operator created a tenant for an object that is gone. `declared` has the
+/// prefix of each object, if known.
 pub(super) fn is_obsolete(
     name: &str,
     tenant: &wire::Tenant,

@@ -134,7 +134,8 @@ impl Election {
         has(self.voters_of(&voter.accepted), volume) && (self.may_promise(voter) || old)
     }
 
-    /// Returns the first voters of a founded cluster, if every broker id promised (unanimity instead of a majority).
+    /// Returns the first voters of a founded cluster, if every broker id promised (unanimity
+    /// instead of a majority).
     fn founders(&self, me: Volume, grants: Volumes) -> Option<Volumes> {
         let mut chosen = BTreeMap::from([(self.ids[usize::from(me)], me)]);
         for volume in (0..)

@@ -1,4 +1,5 @@
-//! Runs every check of the models, or those named; `--trace NAME` prints how one rule set is refuted.
+//! Runs every check of the models, or those named; `--trace NAME` prints how one rule set is
+//! refuted.
 #![allow(clippy::print_stdout)]
 
 use pubsub_model::checks::{self, Check};

@@ -1,7 +1,9 @@
-//! Measures how much a tenant that offers ten times its publish quota slows another tenant's publishes.
+//! Measures how much a tenant that offers ten times its publish quota slows another tenant's
+//! publishes.
 //!
-//! Three brokers run with authentication. In each round, the quiet tenant publishes over both protocols: alone, beside noise over
-//! HTTP, and beside noise over Kafka's protocol. The noisy tenant ignores `Retry-After` and throttle times.
+//! Three brokers run with authentication. In each round, the quiet tenant publishes over both
+//! protocols: alone, beside noise over HTTP, and beside noise over Kafka's protocol. The noisy
+//! tenant ignores `Retry-After` and throttle times.
 
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 
@@ -33,7 +35,8 @@ const ALONE: Duration = Duration::from_secs(5);
 /// The initial phase of the noise, in which the tenant spends its burst and repays it. It counts
 /// for latency, but not for rates.
 const BURST: Duration = Duration::from_secs(4);
-/// Brokers learn of each other's bytes up to a second late, so the stored rate is accurate only over several seconds.
+/// Brokers learn of each other's bytes up to a second late, so the stored rate is accurate only
+/// over several seconds.
 const STEADY: Duration = Duration::from_secs(6);
 /// Time for brokers to finish the pending requests of closed Kafka connections.
 const SETTLE: Duration = Duration::from_secs(1);
@@ -220,7 +223,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     )
     .await;
     latencies(&quiet, SETTLE).await?;
-    // For each protocol of the noise and each round: the two ratios, the offered rate and the stored rate.
+    // For each protocol of the noise and each round: the two ratios, the offered rate and the
+    // stored rate.
     let mut results = [Vec::new(), Vec::new()];
     for round in 1..=rounds {
         let alone = latencies(&quiet, ALONE).await?;

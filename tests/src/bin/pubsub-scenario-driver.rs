@@ -1,7 +1,7 @@
 //! The Rust client as a small program, for the scenarios that all clients share.
 //!
-//! Usage: `pubsub-scenario-driver publish|publish-once|consume|work BROKERS TOPIC [GROUP]`. `DEADLINE_MS` sets the retry
-//! deadline, and `GRACE_MS` the grace period of a worker.
+//! Usage: `pubsub-scenario-driver publish|publish-once|consume|work BROKERS TOPIC
+//! [GROUP]`. `DEADLINE_MS` sets the retry deadline, and `GRACE_MS` the grace period of a worker.
 
 #![allow(clippy::print_stdout, reason = "the scenarios read its output")]
 

@@ -205,7 +205,8 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
     first.context("no brokers")
 }
 
-/// Reads every replica of every partition of a topic; all of it must be committed, and all replicas in sync.
+/// Reads every replica of every partition of a topic; all of it must be committed, and all replicas
+/// in sync.
 async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, PartitionEnding>> {
     let topic = Topic::named(&world.cluster, name);
     let any = *world.cluster.ids().first().context("no brokers")?;

@@ -78,7 +78,8 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Creates a topic under a unique name through broker `via`; `query` is added to the request, e.g. `rf=2`.
+    /// Creates a topic under a unique name through broker `via`; `query` is added to the request,
+    /// e.g. `rf=2`.
     ///
     /// # Panics
     /// When it isn't created.
@@ -329,8 +330,8 @@ impl Topic {
         }
     }
 
-    /// Waits until all of `replicas` are in sync and have committed everything, and returns the log, which must be equal
-    /// on all of them.
+    /// Waits until all of `replicas` are in sync and have committed everything, and returns the
+    /// log, which must be equal on all of them.
     ///
     /// # Panics
     /// When two replicas differ.
@@ -368,7 +369,8 @@ impl Topic {
         logs.into_iter().next().expect("at least one replica").1
     }
 
-    /// Waits until every replica shows everything that was acknowledged: followers learn of a commit a moment later.
+    /// Waits until every replica shows everything that was acknowledged: followers learn of a
+    /// commit a moment later.
     pub async fn settle(&self) {
         let url = format!(
             "{}/replicas/{}",

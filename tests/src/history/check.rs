@@ -66,7 +66,8 @@ pub enum Rule {
     WriteAheadIsBounded,
     /// A process exits only when the test stops it.
     ProcessesLive,
-    /// Once faults have ended, there is a controller, every partition has a leader and all its replicas in sync (V1).
+    /// Once faults have ended, there is a controller, every partition has a leader and all its
+    /// replicas in sync (V1).
     Recovers,
     /// The cluster keeps serving requests while one broker is faulty or all brokers are slow.
     ServesDuringFault,

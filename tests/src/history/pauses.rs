@@ -69,7 +69,8 @@ fn longest(times: &[Ms], from: Ms, until: Ms) -> Ms {
     longest
 }
 
-/// Returns the longest pause of each publisher between two acknowledgements, in order of publishers.
+/// Returns the longest pause of each publisher between two acknowledgements, in order of
+/// publishers.
 pub fn longest_of_each(history: &History) -> BTreeMap<usize, Ms> {
     let gap = |times: Vec<Ms>| {
         times

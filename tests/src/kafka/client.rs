@@ -178,7 +178,8 @@ impl Client {
         Ok((id, address))
     }
 
-    /// Returns the records that a `read_committed` consumer gets from an offset on, and the last stable offset.
+    /// Returns the records that a `read_committed` consumer gets from an offset on, and the last
+    /// stable offset.
     pub async fn read_committed(
         &mut self,
         topic: &str,

@@ -1,4 +1,5 @@
-//! A transactional producer. It retries what a client library retries, and returns every other error code.
+//! A transactional producer. It retries what a client library retries, and returns every other
+//! error code.
 
 use super::batch::{self, Producer, Record};
 use super::client::{Client, Target, first_partition, one_partition};

@@ -41,7 +41,8 @@ pub fn pod(name: &str, command: &str, arguments: &[&str], environment: &[(&str, 
     })
 }
 
-/// Runs the `pubsub` program inside the cluster against the brokers at `urls` and returns what it printed.
+/// Runs the `pubsub` program inside the cluster against the brokers at `urls` and returns what it
+/// printed.
 ///
 /// # Panics
 /// When it fails.

@@ -1,4 +1,5 @@
-//! Each broker's check whether it is still a live member. Discovery never responds here, which is the harder case.
+//! Each broker's check whether it is still a live member. Discovery never responds here, which is
+//! the harder case.
 
 use super::network::Body;
 use super::world::World;

@@ -118,7 +118,8 @@ impl Log {
         &self.batches[first.min(last)..last]
     }
 
-    /// Returns whole batches from the one that starts at `from`, at most `bytes_max` but at least one.
+    /// Returns whole batches from the one that starts at `from`, at most `bytes_max` but at least
+    /// one.
     pub fn load(&self, from: Offset, bytes_max: usize) -> Vec<Batch> {
         let mut bytes = 0;
         let mut found = Vec::new();

@@ -49,7 +49,8 @@ impl World {
         }
     }
 
-    /// Returns the broker that leads the control plane with the highest epoch, among running processes.
+    /// Returns the broker that leads the control plane with the highest epoch, among running
+    /// processes.
     pub fn controller(&self) -> Option<BrokerId> {
         let leading = self.nodes.values().filter_map(|node| {
             let process = node.process.as_ref()?;
@@ -345,7 +346,8 @@ impl World {
         }
     }
 
-    /// Publishes one record through a broker, whether or not it leads the partition; `None` if its process is down.
+    /// Publishes one record through a broker, whether or not it leads the partition; `None` if its
+    /// process is down.
     pub fn publish(
         &mut self,
         id: BrokerId,

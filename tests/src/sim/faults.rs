@@ -138,7 +138,8 @@ pub(super) fn restart(world: &mut World, id: BrokerId) {
     world.start(id);
 }
 
-/// Instant restarts, links that flip every 100 ms, delays up to 800 ms, stopped controllers and forced probes.
+/// Instant restarts, links that flip every 100 ms, delays up to 800 ms, stopped controllers and
+/// forced probes.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.

@@ -1,4 +1,5 @@
-//! The simulated network: loss, delay, duplicates, reordering, one-way cuts, and packets that a script holds back.
+//! The simulated network: loss, delay, duplicates, reordering, one-way cuts, and packets that a
+//! script holds back.
 
 use super::rng::Rng;
 use pubsub_core::contact::Membership;

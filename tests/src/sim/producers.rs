@@ -44,7 +44,8 @@ struct Try {
 pub struct Producers {
     lanes: BTreeMap<(usize, TopicPartition), Lane>,
     tries: BTreeMap<u64, Try>,
-    /// Producer epoch, next sequence and end of the last batch by partition and producer, as committed.
+    /// Producer epoch, next sequence and end of the last batch by partition and producer, as
+    /// committed.
     committed: BTreeMap<(TopicPartition, Uuid), (u16, u32, Offset)>,
     /// The number of attempts that the leader reported as duplicates.
     pub duplicates: u64,

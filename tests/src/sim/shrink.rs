@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 /// The maximum number of runs spent on one violation. Each takes a few milliseconds.
 const RUNS_MAX: usize = 200;
 
-/// Returns the violation of the smallest run that was found, with its trace. A violation without random faults stays as it is.
+/// Returns the violation of the smallest run that was found, with its trace. A violation without
+/// random faults stays as it is.
 pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
     let breaks = |kept: &BTreeSet<u64>| {
         let smaller = Run {

@@ -40,7 +40,8 @@ const OFFSETS: u64 = 4;
 #[derive(Debug)]
 struct Transactor {
     name: usize,
-    /// Whether it uses version 2, which adds participants implicitly and has an epoch for each transaction.
+    /// Whether it uses version 2, which adds participants implicitly and has an epoch for each
+    /// transaction.
     raises_epoch: bool,
     producer: Option<ProducerEpoch>,
     sequences: BTreeMap<TopicPartition, i32>,

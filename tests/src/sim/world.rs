@@ -344,7 +344,8 @@ impl World {
         self.start(id);
     }
 
-    /// Kills a broker and puts the older copy of its volume in place, if there is one. Counts as a lost volume.
+    /// Kills a broker and puts the older copy of its volume in place, if there is one. Counts as a
+    /// lost volume.
     pub fn roll_volume_back(&mut self, id: BrokerId) {
         self.kill(id);
         let node = self

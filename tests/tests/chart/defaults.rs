@@ -42,7 +42,8 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
 #[test]
 fn null_removes_user_ids_and_resources() {
     let null = ["--set-json", "podSecurity=null,broker.resources=null"];
-    // A later upgrade with --reuse-values has no default for these keys, so the null reaches the schema.
+    // A later upgrade with --reuse-values has no default for these keys, so the null reaches the
+    // schema.
     let mut reused: Value = serde_yaml::from_str(&values()).unwrap();
     reused.as_object_mut().unwrap().remove("podSecurity");
     reused["broker"]

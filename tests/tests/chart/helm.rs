@@ -73,7 +73,8 @@ pub(crate) fn render(args: &[&str]) -> String {
     render_chart("charts/pubsub", args)
 }
 
-/// Returns what the chart renders with other defaults, which is how `helm upgrade --reuse-values` works.
+/// Returns what the chart renders with other defaults, which is how `helm upgrade --reuse-values`
+/// works.
 pub(crate) fn render_reusing(defaults: &str, args: &[&str]) -> String {
     let copy = copy();
     let chart = copy.path().join("pubsub");

@@ -67,7 +67,8 @@ impl TestNamespace {
             .unwrap();
     }
 
-    /// Stores the Secrets of a release with a generated certificate, and returns the data of the one that brokers mount.
+    /// Stores the Secrets of a release with a generated certificate, and returns the data of the
+    /// one that brokers mount.
     async fn certificate(&self, names: &str) -> Value {
         let objects = self
             .upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}"))
@@ -87,7 +88,8 @@ impl TestNamespace {
     }
 }
 
-/// Returns whether a client that trusts the CA of one Secret accepts the certificate of another for a host.
+/// Returns whether a client that trusts the CA of one Secret accepts the certificate of another for
+/// a host.
 fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     for (data, name) in [(trusted, "ca.crt"), (served, "tls.crt")] {

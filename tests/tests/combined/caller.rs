@@ -24,7 +24,8 @@ pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// A client of one cluster. An `operation` is a method and a path, such as `GET /groups`; `via` is a broker's id.
+/// A client of one cluster. An `operation` is a method and a path, such as `GET /groups`; `via` is
+/// a broker's id.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) cluster: Arc<Cluster>,

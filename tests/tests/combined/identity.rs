@@ -1,4 +1,5 @@
-//! OIDC users and service accounts: which tokens, sessions and Kafka connections are accepted, and until when.
+//! OIDC users and service accounts: which tokens, sessions and Kafka connections are accepted, and
+//! until when.
 
 use crate::caller::{Caller, NO_BODY, items, until};
 use crate::issuer::{Issuer, Key, in_seconds};

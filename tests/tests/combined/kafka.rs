@@ -1,4 +1,5 @@
-//! One request of each Kafka API about one partition and one group, and the error code in its response.
+//! One request of each Kafka API about one partition and one group, and the error code in its
+//! response.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -39,7 +40,8 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) code: i16,
-    /// The offset of Produce, ListOffsets, OffsetFetch and DeleteRecords, or the generation of JoinGroup.
+    /// The offset of Produce, ListOffsets, OffsetFetch and DeleteRecords, or the generation of
+    /// JoinGroup.
     pub(crate) number: i64,
     pub(crate) body: Bytes,
 }

@@ -1,4 +1,5 @@
-//! Tests that combine features, on real clusters and through both protocols: the model test and the authorization matrix.
+//! Tests that combine features, on real clusters and through both protocols: the model test and the
+//! authorization matrix.
 
 #![allow(clippy::unwrap_used)]
 

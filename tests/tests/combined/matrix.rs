@@ -26,9 +26,11 @@ use std::fmt;
 use world::{Fixture, Role, SECRET_VALUE, World};
 
 const ROWS_AT_ONCE: usize = 4;
-/// At this broker, which forwards everything, the principals are OIDC users. At the others they are service accounts.
+/// At this broker, which forwards everything, the principals are OIDC users. At the others they are
+/// service accounts.
 const USERS_AT: Role = Role::Neither;
-/// UNKNOWN_MEMBER_ID and REBALANCE_IN_PROGRESS: the member has to join again, which checks the topic's grant.
+/// UNKNOWN_MEMBER_ID and REBALANCE_IN_PROGRESS: the member has to join again, which checks the
+/// topic's grant.
 const REJOIN: [i16; 2] = [25, 27];
 
 /// The result of a request.

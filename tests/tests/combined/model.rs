@@ -1,6 +1,8 @@
-//! The model test: random sequences of operations run against a real cluster and an in-memory model, which must agree.
+//! The model test: random sequences of operations run against a real cluster and an in-memory
+//! model, which must agree.
 //!
-//! To add an operation, add a variant to [`Operation`], give it a weight in `operation.rs`, and handle it in `Run::apply`.
+//! To add an operation, add a variant to [`Operation`], give it a weight in `operation.rs`, and
+//! handle it in `Run::apply`.
 
 mod applications;
 mod groups;
@@ -113,7 +115,8 @@ async fn start() -> Caller {
     ))
 }
 
-/// Runs the sequence of a seed, and returns the combinations that it reached; `None` if it ended [`Undecided`].
+/// Runs the sequence of a seed, and returns the combinations that it reached; `None` if it ended
+/// [`Undecided`].
 async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
     let (mut operations, began) = (sequence(seed), Instant::now());
     match Run::all(caller, &operations).await {

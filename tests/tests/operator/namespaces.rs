@@ -62,7 +62,8 @@ async fn owns(team: &Space, name: &str, spec: &Value) {
     team.ready(name).await;
 }
 
-/// Applies a Topic that would adopt and later delete a topic, and returns the message that rejects it.
+/// Applies a Topic that would adopt and later delete a topic, and returns the message that rejects
+/// it.
 async fn rejected(team: &Space, name: &str, topic: &str, reason: &str) -> String {
     team.apply(
         name,

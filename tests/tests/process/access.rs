@@ -118,7 +118,8 @@ async fn create(cluster: &Cluster, topic: &str) {
     .await;
 }
 
-/// Gives the account `shop/{name}` a grant, and returns its token once every broker knows the grant.
+/// Gives the account `shop/{name}` a grant, and returns its token once every broker knows the
+/// grant.
 async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     rights["service_accounts"] = json!([format!("shop/{name}")]);
     grant(cluster, name, &rights).await;

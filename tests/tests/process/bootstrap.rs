@@ -7,7 +7,8 @@ use pubsub_tests::cluster::{Cluster, READY_DEADLINE, Settings};
 use pubsub_tests::http::Http;
 use std::sync::Arc;
 
-/// Returns a cluster with one record, whose brokers were all killed, and whose first broker has lost its volume.
+/// Returns a cluster with one record, whose brokers were all killed, and whose first broker has
+/// lost its volume.
 async fn stopped_without_first_volume() -> (Arc<Cluster>, Topic) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "kept", "replication_factor=3").await;

@@ -1,4 +1,5 @@
-//! Kafka's protocol in every advertised version: `Metadata`, `Fetch`, `ListOffsets`, `OffsetForLeaderEpoch` and SASL.
+//! Kafka's protocol in every advertised version: `Metadata`, `Fetch`, `ListOffsets`,
+//! `OffsetForLeaderEpoch` and SASL.
 
 mod access;
 mod fetch;
@@ -122,7 +123,8 @@ async fn produce_at(kafka: &mut Connection, topic: &Topic, timestamps: &[i64]) {
     );
 }
 
-/// Starts a cluster, and returns it with a topic and the external port of a broker that has no replica of that topic.
+/// Starts a cluster, and returns it with a topic and the external port of a broker that has no
+/// replica of that topic.
 async fn with_external_port() -> (Arc<Cluster>, Topic, SocketAddr) {
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let topic = Topic::create(&cluster, 1, "external", "rf=1").await;

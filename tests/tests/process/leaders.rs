@@ -112,7 +112,8 @@ async fn await_balance(cluster: &Cluster, topic: &Topic) {
     .await;
 }
 
-/// Publishes to local and remote leaders, without a producer id or retries. Returns the number of records.
+/// Publishes to local and remote leaders, without a producer id or retries. Returns the number of
+/// records.
 async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut published = 0;
     while !stop.stopped() {

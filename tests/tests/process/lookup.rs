@@ -82,7 +82,8 @@ async fn value(topic: &Topic, via: u32, key: &str) -> Value {
     value
 }
 
-/// Waits until the clock has advanced, so that the next publish is newer than all before it, in any partition.
+/// Waits until the clock has advanced, so that the next publish is newer than all before it, in any
+/// partition.
 async fn await_later_time() {
     let began = Instant::now();
     eventually("the clock advances", TIMEOUT, async || {

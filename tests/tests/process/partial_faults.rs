@@ -14,7 +14,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a cluster, a topic with one record, its leader, and the controller, which is another broker.
+/// Returns a cluster, a topic with one record, its leader, and the controller, which is another
+/// broker.
 async fn start(settings: Settings) -> (Arc<Cluster>, Topic, u32, u32) {
     let cluster = Arc::new(Cluster::ready(settings).await);
     let controller = cluster.controller().await.0;

@@ -1,4 +1,5 @@
-//! The Rust client and the CLI inside real programs: behind tunnels, in pipes, under signals, and with the input that people type.
+//! The Rust client and the CLI inside real programs: behind tunnels, in pipes, under signals, and
+//! with the input that people type.
 
 mod clusters;
 mod input;

@@ -1,4 +1,5 @@
-//! The test vector of `docs/internals/record-batch.md`: writers and readers of the format can check themselves against it.
+//! The test vector of `docs/internals/record-batch.md`: writers and readers of the format can check
+//! themselves against it.
 
 use bytes::Bytes;
 use pubsub_core::ids::LeaderEpoch;

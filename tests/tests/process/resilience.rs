@@ -1,4 +1,5 @@
-//! Replaced volumes, full disks and shared nodes: what health, readiness and the `cluster` commands report and allow.
+//! Replaced volumes, full disks and shared nodes: what health, readiness and the `cluster` commands
+//! report and allow.
 
 use anyhow::{Context, ensure};
 use pubsub_tests::cluster::await_condition::eventually;
@@ -59,7 +60,8 @@ fn replace_volume(cluster: &Cluster, id: u32) {
     cluster.start_broker(id);
 }
 
-/// Returns a cluster whose first broker has just refilled a new volume, and a topic with 100 records.
+/// Returns a cluster whose first broker has just refilled a new volume, and a topic with 100
+/// records.
 async fn refilled() -> (Arc<Cluster>, Topic) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "kept", "rf=3").await;

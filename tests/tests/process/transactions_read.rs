@@ -46,7 +46,8 @@ impl Log {
         }
     }
 
-    /// Commits 0 and 1, aborts 3 and 4, publishes 6 over HTTP, commits 7 and 8, and aborts 10. The log ends at 12.
+    /// Commits 0 and 1, aborts 3 and 4, publishes 6 over HTTP, commits 7 and 8, and aborts 10. The
+    /// log ends at 12.
     async fn mixed(cluster: &Arc<Cluster>, query: &str) -> Self {
         let log = Self::create(cluster, query).await;
         let mut producer = log.producer().await;

@@ -48,9 +48,9 @@ const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::Rights::sees",
     "pubsub_core::access::Rights::is_administrator",
 ];
-/// The methods of `Rights` and `Principal` that make a decision. They are matched by name, because types are not known here.
-/// `allow` and `may` are missing because they are common names, and their arguments are already covered. The service's own
-/// checks are private to it.
+/// The methods of `Rights` and `Principal` that make a decision. They are matched by name, because
+/// types are not known here. `allow` and `may` are missing because they are common names, and their
+/// arguments are already covered. The service's own checks are private to it.
 const GRANT_METHODS: &[&str] = &[
     "sees",
     "is_administrator",
@@ -137,7 +137,8 @@ pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     found
 }
 
-/// Returns the paths between adapters and tasks, and those by which `http` or `kafka` bypass the service.
+/// Returns the paths between adapters and tasks, and those by which `http` or `kafka` bypass the
+/// service.
 pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         let sideways = ENTRY_POINTS.contains(&user) && ENTRY_POINTS.contains(&used);

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// followed forever.
 const IMPORTS_MAX: u8 = 6;
 
-/// The files of a crate by module path, without those that only tests compile. The path of the root is empty.
+/// The files of a crate by module path, without those that only tests compile. The path of the root
+/// is empty.
 pub(crate) struct Modules(pub(crate) BTreeMap<Segments, Source>);
 
 /// The item that a path refers to.
@@ -59,10 +60,11 @@ impl Modules {
         self.0[module].paths.iter().map(resolve).collect()
     }
 
-    /// Resolves a path in `scope` for the module `user`. Returns `None` if `scope` does not know its first name.
+    /// Resolves a path in `scope` for the module `user`. Returns `None` if `scope` does not know
+    /// its first name.
     ///
-    /// Imports are followed in `user` and its ancestors, so `super::Name` cannot hide where `Name` comes from. What another
-    /// module re-exports counts as part of that module.
+    /// Imports are followed in `user` and its ancestors, so `super::Name` cannot hide where `Name`
+    /// comes from. What another module re-exports counts as part of that module.
     fn resolve(
         &self,
         user: &[String],

@@ -173,7 +173,8 @@ impl Visit<'_> for Collector {
         visit::visit_expr_method_call(self, call);
     }
 
-    /// The arguments of macros and attributes have no fixed syntax, so they are searched for `name::name` and `.name(…)`.
+    /// The arguments of macros and attributes have no fixed syntax, so they are searched for
+    /// `name::name` and `.name(…)`.
     fn visit_token_stream(&mut self, tokens: &TokenStream) {
         let (mut path, mut punctuation, mut after_dot) = (Segments::new(), String::new(), false);
         for token in tokens.clone() {

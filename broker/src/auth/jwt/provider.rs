@@ -1,4 +1,5 @@
-//! Signature checks for the `jsonwebtoken` crate on `ring`, so that the program needs no second cryptography library.
+//! Signature checks for the `jsonwebtoken` crate on `ring`, so that the program needs no second
+//! cryptography library.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result};

@@ -110,7 +110,8 @@ impl Published {
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)
     }
 
-    /// Replaces the file atomically and durably, so that no crash brings a removed key back. Blocks.
+    /// Replaces the file atomically and durably, so that no crash brings a removed key back.
+    /// Blocks.
     pub(super) fn save(&self, file: &Path) -> std::io::Result<()> {
         let temporary = file.with_extension("new");
         let mut new = std::fs::File::create(&temporary)?;

@@ -1,4 +1,5 @@
-//! The task that owns the state of Kafka's group members, and sends their requests to the coordinators. It checks no grants.
+//! The task that owns the state of Kafka's group members, and sends their requests to the
+//! coordinators. It checks no grants.
 
 use crate::cluster::broker::Broker;
 use futures::StreamExt;
@@ -26,7 +27,8 @@ enum Message {
     Assignment(MemberId, i32, Responder<Assignment>),
 }
 
-/// A handle to the task, which exits when the last handle is dropped. See [`Request`] for the operations.
+/// A handle to the task, which exits when the last handle is dropped. See [`Request`] for the
+/// operations.
 #[derive(Clone)]
 pub(crate) struct Members(mpsc::Sender<Message>);
 

@@ -435,7 +435,8 @@ impl GroupsTask {
         Some(TopicPartition { topic, partition })
     }
 
-    /// Returns a partition if another broker can take it over. Otherwise its groups are served until this broker stops.
+    /// Returns a partition if another broker can take it over. Otherwise its groups are served
+    /// until this broker stops.
     fn pausable(&self, partition: u32) -> Option<TopicPartition> {
         let at = self.topic_partition(partition)?;
         (self.images.borrow().as_ref()?.partition(at)?.isr.len() > 1).then_some(at)
@@ -452,7 +453,8 @@ impl GroupsTask {
         let (at, pausable) = (self.topic_partition(partition), self.pausable(partition));
         let replicas = self.replicas.clone();
         self.spawn(async move {
-            // A handover waits until the responses are sent. Otherwise jobs could be reserved that no worker receives.
+            // A handover waits until the responses are sent. Otherwise jobs could be reserved that
+            // no worker receives.
             let in_flight =
                 OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch)))
                     .await;

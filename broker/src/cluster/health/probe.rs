@@ -1,5 +1,5 @@
-//! Times a small synced write every second. Unlike the broker's own writes, it is the same on all brokers whatever their load,
-//! and it shows that an idle disk has recovered.
+//! Times a small synced write every second. Unlike the broker's own writes, it is the same on all
+//! brokers whatever their load, and it shows that an idle disk has recovered.
 
 use crate::cluster::watchdog::WriteCounts;
 use pubsub_core::health::SAMPLE_MS;

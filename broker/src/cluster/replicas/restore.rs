@@ -19,7 +19,8 @@ pub(super) struct Restore {
 }
 
 impl ReplicasHandle {
-    /// Appends contiguous batches with their offsets and timestamps, and waits for all in-sync replicas.
+    /// Appends contiguous batches with their offsets and timestamps, and waits for all in-sync
+    /// replicas.
     ///
     /// # Errors
     /// See [`AppendError`].

@@ -201,7 +201,8 @@ impl Health {
     }
 }
 
-/// Describes each broker that restarted replicas need to compare their logs with, before one of them can lead.
+/// Describes each broker that restarted replicas need to compare their logs with, before one of
+/// them can lead.
 fn awaited_brokers(image: &Image) -> impl Iterator<Item = String> {
     let mut awaited = BTreeMap::<BrokerId, usize>::new();
     for (_, _, entry) in image.partitions() {

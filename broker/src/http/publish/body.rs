@@ -127,7 +127,8 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
 
-/// Reads a body by its media type. A record limit below the default is left to [`Body::check_sizes`].
+/// Reads a body by its media type. A record limit below the default is left to
+/// [`Body::check_sizes`].
 ///
 /// # Errors
 /// 415, 422 or 413; nothing was published.

@@ -1,4 +1,5 @@
-//! Copies of Kafka records: those with a `kafka` field are stored as Kafka batches, so that both protocols see the original.
+//! Copies of Kafka records: those with a `kafka` field are stored as Kafka batches, so that both
+//! protocols see the original.
 
 use super::Publish;
 use super::body::Body;
@@ -37,7 +38,8 @@ impl Publish<'_> {
     }
 }
 
-/// Returns the batch of these records as a Kafka batch if they are copies of Kafka records, and otherwise unchanged.
+/// Returns the batch of these records as a Kafka batch if they are copies of Kafka records, and
+/// otherwise unchanged.
 ///
 /// # Errors
 /// 422 if only some of them are, 413 if the Kafka batch is too large.

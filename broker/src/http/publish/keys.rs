@@ -8,7 +8,8 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::dedup::Layout;
 
-/// Returns the partition that all records go to, if there is one. The keys of a binary batch select it unless the request does.
+/// Returns the partition that all records go to, if there is one. The keys of a binary batch select
+/// it unless the request does.
 ///
 /// # Errors
 /// 422 if a key belongs to another partition. Nothing was published.

@@ -25,7 +25,8 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    /// Returns the context of a request, if it has a valid one and there is memory to copy it into every record.
+    /// Returns the context of a request, if it has a valid one and there is memory to copy it into
+    /// every record.
     pub(super) fn of(headers: &HeaderMap, body: &Body<'_>, memory: &Memory) -> Option<Self> {
         let trace = Self::read(headers)?;
         let records = match body {

@@ -15,7 +15,8 @@ pub(crate) enum Layout {
     Line,
 }
 
-/// Appends one record as a JSON object. Returns its size in a batch, which is what counts against a read quota.
+/// Appends one record as a JSON object. Returns its size in a batch, which is what counts against a
+/// read quota.
 pub(crate) fn write_record(
     out: &mut Vec<u8>,
     partition: u32,
@@ -31,7 +32,8 @@ pub(crate) fn write_record(
     write_content(out, record, layout)
 }
 
-/// Appends a record's key, value and headers to an open JSON object, and closes it. Returns the record's size in a batch.
+/// Appends a record's key, value and headers to an open JSON object, and closes it. Returns the
+/// record's size in a batch.
 pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layout) -> usize {
     out.extend_from_slice(b",\"key\":");
     match record.key.map(std::str::from_utf8) {

@@ -135,7 +135,8 @@ impl<'a> Query<'a> {
         chosen.map(|(_, value)| *value)
     }
 
-    /// Returns `true` for `true`, `1`, `yes` or `on`, `false` for their opposites or when it is missing.
+    /// Returns `true` for `true`, `1`, `yes` or `on`, `false` for their opposites or when it is
+    /// missing.
     pub(crate) fn flag(&mut self, name: &str) -> bool {
         let Some(text) = self.text(name) else {
             return false;

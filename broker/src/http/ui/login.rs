@@ -1,6 +1,8 @@
-//! The routes by which the console signs in and out. They read no bodies, because their callers are not authenticated.
+//! The routes by which the console signs in and out. They read no bodies, because their callers are
+//! not authenticated.
 //!
-//! They are at the root, like `/session`: a browser scopes a cookie to the directory of the URL that set it.
+//! They are at the root, like `/session`: a browser scopes a cookie to the directory of the URL
+//! that set it.
 
 use crate::http::access::cookie;
 use crate::http::access::session::{COOKIE, session_cookie, set_cookie};

@@ -56,7 +56,8 @@ impl Conversation {
                 "",
             );
         };
-        // The client keeps its id even if the response to its join is lost. Older clients do not understand this error.
+        // The client keeps its id even if the response to its join is lost. Older clients do not
+        // understand this error.
         if asked.member.is_empty() && asked.instance.is_none() && v >= 4 {
             *self.member.issued() = Some(id.clone());
             return refuse(to, Code::MemberIdRequired, id.as_str());

@@ -19,7 +19,8 @@ use pubsub_core::record::Batch;
 use pubsub_core::wire::error::ErrorCode;
 use tokio::time::Instant;
 
-/// Returns a page of stored batches from the leader, or from an in-sync follower if the leader's copy is corrupt.
+/// Returns a page of stored batches from the leader, or from an in-sync follower if the leader's
+/// copy is corrupt.
 pub(crate) async fn export(
     service: &Service,
     cx: &Context,
@@ -128,7 +129,8 @@ pub(crate) async fn page(
     ))
 }
 
-/// Appends exported batches to a log that ends at `from`. Returns the partition and its new log end.
+/// Appends exported batches to a log that ends at `from`. Returns the partition and its new log
+/// end.
 pub(crate) async fn import(
     service: &Service,
     cx: &Context,

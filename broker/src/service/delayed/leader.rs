@@ -1,4 +1,5 @@
-//! Serving authorized queries about delayed records, on the leader of a partition of their internal topic.
+//! Serving authorized queries about delayed records, on the leader of a partition of their internal
+//! topic.
 
 use super::read::read;
 use crate::cluster::delayed::{Led, Question};
@@ -20,7 +21,8 @@ impl Service {
     /// Returns the encoded response to a query: see [`pubsub_core::peer`].
     ///
     /// # Errors
-    /// 503 if nothing was done; 504 if records may have been cancelled; 507 if a cancellation cannot be stored.
+    /// 503 if nothing was done; 504 if records may have been cancelled; 507 if a cancellation
+    /// cannot be stored.
     pub(in crate::service) async fn query_delayed_here(
         &self,
         source: TopicPartition,

@@ -1,4 +1,5 @@
-//! Waiting until a response would have a minimum size. Replicas only count bytes meanwhile, so the wait holds no memory.
+//! Waiting until a response would have a minimum size. Replicas only count bytes meanwhile, so the
+//! wait holds no memory.
 
 use super::rotation::{SLICE, Slot};
 use super::{Cursor, NETWORK_GRACE, Reading};

@@ -1,8 +1,9 @@
 //! Filling one response from a reader's partitions, without reading more than it holds.
 //!
-//! The watermarks of all partitions are probed first, which needs no memory. Then memory is reserved, and the partitions that have
-//! records are read in rotation until the response is full. A batch that does not fit is cached for the reader's next request.
-//! Each step takes one request per broker, however many partitions it serves.
+//! The watermarks of all partitions are probed first, which needs no memory. Then memory is
+//! reserved, and the partitions that have records are read in rotation until the response is full.
+//! A batch that does not fit is cached for the reader's next request. Each step takes one request
+//! per broker, however many partitions it serves.
 
 mod stale;
 
@@ -501,7 +502,8 @@ impl Reading<'_> {
         failed
     }
 
-    /// Groups the selected slots by the best replica that has not failed, in the order of their first slots.
+    /// Groups the selected slots by the best replica that has not failed, in the order of their
+    /// first slots.
     fn shares(
         &self,
         slots: &mut [Slot],

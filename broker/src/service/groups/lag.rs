@@ -26,7 +26,8 @@ pub(crate) async fn total(
         Err(error) if error.code() == ErrorCode::GroupNotFound => GroupDescription::default(),
         described => described?,
     };
-    // The ends are read after the group's progress, so that work in between cannot hide new records.
+    // The ends are read after the group's progress, so that work in between cannot hide new
+    // records.
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
         topic: topic.id,
         partition,

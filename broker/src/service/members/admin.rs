@@ -24,7 +24,8 @@ impl Service {
             .ok_or(GroupError::Unavailable)
     }
 
-    /// Lists the groups that the caller may describe: those that this broker coordinates, or with `all` every group.
+    /// Lists the groups that the caller may describe: those that this broker coordinates, or with
+    /// `all` every group.
     pub(crate) async fn summaries(
         &self,
         cx: &Context,

@@ -36,7 +36,8 @@ impl Service {
         }
     }
 
-    /// Waits for the leader's assignment, and returns the protocol type, the assignor and the member's share.
+    /// Waits for the leader's assignment, and returns the protocol type, the assignor and the
+    /// member's share.
     pub(crate) async fn await_share(
         &self,
         cx: &Context,

@@ -1,4 +1,5 @@
-//! Members that use Kafka's consumer protocol (KIP-848). Every heartbeat resolves the subscription with the member's current grants.
+//! Members that use Kafka's consumer protocol (KIP-848). Every heartbeat resolves the subscription
+//! with the member's current grants.
 
 use super::Refused;
 use crate::service::Service;

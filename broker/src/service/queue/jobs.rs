@@ -42,7 +42,8 @@ const AHEAD_BYTES: usize = 128 << 10;
 /// read of their own, without read-ahead.
 const AHEAD_SPAN_MAX: u32 = 8;
 
-/// A redelivered record is read again if its page is older than this: it may have been deleted since.
+/// A redelivered record is read again if its page is older than this: it may have been deleted
+/// since.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Reads the records of the taken jobs. Returns the jobs, the verdicts for the remaining records,

@@ -115,7 +115,8 @@ impl Source<'_> {
                 // A later batch was already appended, which happens only after this one is
                 // committed.
                 Err(error) if error.code() == ErrorCode::ProducerFenced => {}
-                // Another request has appended this batch with fewer records, and it may not be committed.
+                // Another request has appended this batch with fewer records, and it may not be
+                // committed.
                 Err(error) if error.code() == ErrorCode::OutOfOrder => {
                     return Err(unavailable(
                         "dead letters were deleted during the redrive; try again",

@@ -35,7 +35,8 @@ pub(super) struct Located {
 /// Finds a queue's dead-letter topic.
 ///
 /// # Errors
-/// 401 or 403 unless the caller may read the topic, the group and the dead-letter topic; 404 for the topic or the group.
+/// 401 or 403 unless the caller may read the topic, the group and the dead-letter topic; 404 for
+/// the topic or the group.
 pub(super) async fn locate(
     service: &Service,
     cx: &Context,
@@ -150,7 +151,8 @@ impl Source<'_> {
     /// Returns the offsets that can be read in each partition of the dead-letter topic.
     ///
     /// # Errors
-    /// 503 if a partition is offline, or its replica has not committed everything below its entry in `ends` yet.
+    /// 503 if a partition is offline, or its replica has not committed everything below its entry
+    /// in `ends` yet.
     pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
         let partitions = 0..self.dead_letters.partitions();
         let cursors = partitions

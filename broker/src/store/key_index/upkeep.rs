@@ -133,7 +133,8 @@ impl KeyIndex {
             part: mark.part,
             progress,
         };
-        // Until all entries are written, a restart must read their records again, and check that the log still has them.
+        // Until all entries are written, a restart must read their records again, and check that
+        // the log still has them.
         let partial = Progress {
             last: mark.progress.last,
             ..saved

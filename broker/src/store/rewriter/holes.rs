@@ -30,7 +30,8 @@ pub(super) struct Holes {
 }
 
 impl Holes {
-    /// Frees some space. Returns whether there may be more; `None` if the file system cannot punch holes.
+    /// Frees some space. Returns whether there may be more; `None` if the file system cannot punch
+    /// holes.
     pub(super) fn punch_some(
         &mut self,
         segments: &Segments,
@@ -62,7 +63,8 @@ impl Holes {
                 Err(error) => return Err(error.into()),
             }
         }
-        // Closing any descriptor of a file drops this process's locks on it, so SQLite must hold none meanwhile.
+        // Closing any descriptor of a file drops this process's locks on it, so SQLite must hold
+        // none meanwhile.
         let path = segments.paths.segment(MIGRATED);
         let punch = |_: &Connection| {
             Ok(File::options()

@@ -150,7 +150,8 @@ impl Reclaim {
         source: Entry,
     ) -> Result<Progress, StoreError> {
         let step_bytes = rewriter.shared.tuning.step_bytes();
-        // A migrated file may fill most of the volume. If there is no space for a copy, it must shrink while it is copied.
+        // A migrated file may fill most of the volume. If there is no space for a copy, it must
+        // shrink while it is copied.
         if source.id == MIGRATED
             && !rewriter.has_space(
                 source

@@ -35,8 +35,8 @@ impl Rewrite {
         }
     }
 
-    /// Swaps the extents, unless a truncation has changed the old ones. Segment numbers and row ids are never reused, so equal
-    /// extents hold equal batches.
+    /// Swaps the extents, unless a truncation has changed the old ones. Segment numbers and row ids
+    /// are never reused, so equal extents hold equal batches.
     pub(super) fn install(
         &self,
         sql: &Connection,

@@ -5,7 +5,8 @@ use crate::store::digest::{self, Tables};
 use crate::store::head::Head;
 use rusqlite::Connection;
 
-/// The columns that schema 8 adds. Adding a column rewrites no row, so the head needs no space for it.
+/// The columns that schema 8 adds. Adding a column rewrites no row, so the head needs no space for
+/// it.
 pub(in crate::store) const ADDED_COLUMNS: [(&str, &str); 8] = [
     ("part", "verified_epoch"),
     ("part", "verified_end"),
@@ -111,7 +112,8 @@ pub(in crate::store) fn drop_columns(sql: &Connection, columns: &Tables) -> rusq
     columns.iter().try_for_each(remove)
 }
 
-/// Lets a connection read a file of schema 7 without changing it, through temporary views that have the added columns.
+/// Lets a connection read a file of schema 7 without changing it, through temporary views that have
+/// the added columns.
 pub(super) fn emulate(sql: &Connection) -> rusqlite::Result<()> {
     digest::define_functions(sql)?;
     for added in ADDED_COLUMNS.chunk_by(|one, other| one.0 == other.0) {

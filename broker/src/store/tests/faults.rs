@@ -161,7 +161,8 @@ impl Rig {
         Ok(())
     }
 
-    /// As [`Rig::recovers`]. Traces depend on the timing of threads, so a failure keeps its trace and its image.
+    /// As [`Rig::recovers`]. Traces depend on the timing of threads, so a failure keeps its trace
+    /// and its image.
     async fn assert_recovers(&self, trace: &Trace, count: usize, survivors: Survivors) {
         if let Err(error) = self.recovers(trace, count, survivors).await {
             let kept = TempDir::new().unwrap().keep();
@@ -175,7 +176,8 @@ impl Rig {
         }
     }
 
-    /// Checks power failures at the end of a trace, and soon after its fault. `turn` chooses among them.
+    /// Checks power failures at the end of a trace, and soon after its fault. `turn` chooses among
+    /// them.
     async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
         let soon = crash_points(trace)
             .into_iter()
@@ -366,8 +368,8 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
     );
     let acknowledged = notes(before, "acknowledged");
     for index in acknowledged..acknowledged + notes(after, "acknowledged") {
-        // The other thread may finish its step. The writer also continues until it learns of a failure in the rewriter's own files,
-        // on which no write depends.
+        // The other thread may finish its step. The writer also continues until it learns of a
+        // failure in the rewriter's own files, on which no write depends.
         let (is_write, is_in_flight) = (
             matches!(plan.steps[index], Step::Write(_)),
             index < notes(before, "begun"),

@@ -81,7 +81,8 @@ impl Model {
                     .get(kept)
                     .map_or(self.log_end, Batch::base_offset)
                     .max(self.log_start);
-                // The batch that holds the log start is kept unless the cut is at its very beginning.
+                // The batch that holds the log start is kept unless the cut is at its very
+                // beginning.
                 self.batches.retain(|batch| batch.base_offset() < end);
                 let end = self
                     .batches

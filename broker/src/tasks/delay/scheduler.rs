@@ -290,7 +290,8 @@ fn leads(view: &ReplicaView, leader_epoch: LeaderEpoch) -> bool {
     view.role == Role::Leader && view.leader_epoch == leader_epoch
 }
 
-/// Appends to the internal topic, unless another term has begun. Returns the offset after the batch.
+/// Appends to the internal topic, unless another term has begun. Returns the offset after the
+/// batch.
 async fn append(
     broker: &Broker,
     (partition, leader_epoch): Led,

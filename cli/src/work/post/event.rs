@@ -246,8 +246,8 @@ fn encoded(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODED).to_string()
 }
 
-/// Returns equivalent JSON in printable ASCII. In valid JSON, tabs and line breaks occur only between tokens, and all other
-/// characters that need replacing occur only in strings.
+/// Returns equivalent JSON in printable ASCII. In valid JSON, tabs and line breaks occur only
+/// between tokens, and all other characters that need replacing occur only in strings.
 fn ascii_json(json: &str) -> String {
     let mut ascii = String::with_capacity(json.len());
     for character in json.chars() {

@@ -34,7 +34,8 @@ impl Class {
     }
 }
 
-/// Parses a `Retry-After` value, which is a number of seconds or an HTTP date (RFC 9110, section 10.2.3).
+/// Parses a `Retry-After` value, which is a number of seconds or an HTTP date (RFC 9110, section
+/// 10.2.3).
 pub(super) fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
     let delay = if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         text.parse().map_or(RETRY_AFTER_MAX, Duration::from_secs)
@@ -47,8 +48,8 @@ pub(super) fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
     Some(delay.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX))
 }
 
-/// Returns the start of a response body as one line. Error pages often quote the request, in any encoding, so the body is left
-/// out if the URL has a part that may be a credential.
+/// Returns the start of a response body as one line. Error pages often quote the request, in any
+/// encoding, so the body is left out if the URL has a part that may be a credential.
 pub(super) fn excerpt(body: &[u8], url: &Url) -> String {
     let may_have_credentials = !url.username().is_empty()
         || url.password().is_some()

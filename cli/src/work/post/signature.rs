@@ -15,7 +15,8 @@ const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 const SECRETS_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The keys that sign each request: more than one during a rotation. It is not `Debug`, so that it cannot be logged.
+/// The keys that sign each request: more than one during a rotation. It is not `Debug`, so that it
+/// cannot be logged.
 pub(super) struct Secrets(Vec<Hmac<Sha256>>);
 
 impl Secrets {

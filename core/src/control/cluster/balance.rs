@@ -22,7 +22,8 @@ impl Cluster {
         cluster
     }
 
-    /// Restarts a broker other than the controller, after the controller has noticed that it is down.
+    /// Restarts a broker other than the controller, after the controller has noticed that it is
+    /// down.
     fn restart(&mut self, id: u32) {
         self.kill(id);
         self.until(5_000, |cluster| !cluster.image(3).is_alive(b(id)));

@@ -5,7 +5,8 @@ use super::Image;
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which the image holds rebalances and manual placement, and brokers can be forgotten.
+/// The feature level from which the image holds rebalances and manual placement, and brokers can be
+/// forgotten.
 pub const BALANCE_LEVEL: u16 = 8;
 
 /// The brokers that share the partitions, with their zones, sorted by id.

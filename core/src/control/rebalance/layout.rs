@@ -1,4 +1,5 @@
-//! The planner's model of a cluster: brokers, topics and partitions as indices, with running counts.
+//! The planner's model of a cluster: brokers, topics and partitions as indices, with running
+//! counts.
 
 use std::ops::Range;
 

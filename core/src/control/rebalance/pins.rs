@@ -103,7 +103,8 @@ fn replace(
     change.ops = others;
 }
 
-/// Returns the operations that let rebalances move a topic's partitions again. Internal topics can be pinned by elections.
+/// Returns the operations that let rebalances move a topic's partitions again. Internal topics can
+/// be pinned by elections.
 pub(in crate::control) fn release(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
     let (topic, of) = image
         .topic_by_name(name)

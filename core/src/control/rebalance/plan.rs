@@ -127,7 +127,8 @@ fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
     Layout::new(zones, parts)
 }
 
-/// Improves a layout for as long as that makes it more even. Goals can conflict, so a pass may undo and redo a shift.
+/// Improves a layout for as long as that makes it more even. Goals can conflict, so a pass may undo
+/// and redo a shift.
 fn settled(mut layout: Layout) -> Layout {
     for _ in 0..PASSES_MAX {
         let mut next = layout.clone();

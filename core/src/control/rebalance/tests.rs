@@ -109,7 +109,8 @@ fn zones_of(image: &Image, replicas: &[BrokerId]) -> usize {
         .len()
 }
 
-/// Runs a rebalance to its end, and checks every move. Returns the result and the number of replicas that were copied.
+/// Runs a rebalance to its end, and checks every move. Returns the result and the number of
+/// replicas that were copied.
 fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize) {
     let mut image = request(image, Rebalance::Start);
     let (mut left, mut copied) = (BTreeSet::new(), 0);

@@ -1,4 +1,5 @@
-//! Exchanges of replicas between two brokers. They keep the replica counts even, and improve leaders or bytes.
+//! Exchanges of replicas between two brokers. They keep the replica counts even, and improve
+//! leaders or bytes.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
@@ -78,7 +79,8 @@ fn shift_one(layout: &mut Layout, parts: &mut Vec<usize>, pair: (usize, usize)) 
     }
 }
 
-/// Exchanges large replicas for small ones until every broker is within a tenth of the mean size, or no exchange helps.
+/// Exchanges large replicas for small ones until every broker is within a tenth of the mean size,
+/// or no exchange helps.
 pub(super) fn for_bytes(layout: &mut Layout) {
     let brokers = layout.brokers();
     let mean = layout.bytes.iter().sum::<u64>() / u64::try_from(brokers.max(1)).unwrap_or(u64::MAX);

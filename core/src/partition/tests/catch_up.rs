@@ -1,5 +1,5 @@
-//! The throttle, over a link to broker 3 that takes time in proportion to the bytes that it
-//! carries.
+//! Tests of the catch-up throttle, over a link to broker 3 whose delay is proportional to the bytes
+//! that it carries.
 
 use super::super::*;
 use super::world::*;

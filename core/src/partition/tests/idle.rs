@@ -106,8 +106,8 @@ fn a_log_start_that_was_lost_on_the_way_is_sent_again() {
     assert_eq!(world.view(3).log_start, 1);
 }
 
-/// Broker 3 was fenced and left the ISR, and has not responded for longer than a joining follower
-/// may be silent.
+/// Returns a world in which broker 3 was fenced and left the ISR, and has been unresponsive for too
+/// long to rejoin.
 fn with_a_silent_outsider() -> World {
     let mut world = idle(World::new(1).without_keep_alives());
     world.fence(3);

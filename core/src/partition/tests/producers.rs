@@ -1,5 +1,4 @@
-//! Idempotent producers, one test each: stored once, whatever is sent again, and remembered by
-//! every replica.
+//! Tests of idempotent producers: retried batches are stored once, and every replica tracks them.
 
 use super::super::*;
 use super::world::*;

@@ -1,5 +1,5 @@
-//! Random interleavings of three brokers and a controller: what was committed is never lost or
-//! shown differently.
+//! Random interleavings of three brokers and a controller. Committed records must never be lost or
+//! change.
 
 use super::super::*;
 use super::world::*;
@@ -72,8 +72,8 @@ impl Run {
                 world.deliver(packet);
             }
             Step::Repeat(at) if !world.packets.is_empty() => {
-                // Only what the transport may repeat: wishes. A request's answer comes once, or
-                // not.
+                // Duplicate only ISR change requests, as the real transport may. A replication
+                // response arrives at most once.
                 let packet = world.packets[at % world.packets.len()].clone();
                 if matches!(packet, Packet::Alter(_)) {
                     world.packets.push(packet);
@@ -201,8 +201,8 @@ impl Run {
         );
     }
 
-    /// V1 in an idle partition: once the faults stop, the replicas agree without a new publish,
-    /// term or registration.
+    /// Checks V1 in an idle partition: once the faults stop, the replicas converge without a new
+    /// publish, leader epoch or registration.
     fn rest(&mut self) {
         let world = &mut self.world;
         (1..=3).for_each(|id| world.unfence(id));
@@ -242,8 +242,8 @@ impl Run {
         }
     }
 
-    /// R1: every acknowledged record is committed and, after the faults stop, held and shown by
-    /// everyone.
+    /// Checks R1: every acknowledged record is committed and, after the faults stop, is stored and
+    /// readable on every broker.
     fn heal(&mut self) {
         for id in 1..=3 {
             self.world.register(id);
@@ -253,8 +253,8 @@ impl Run {
         }
         self.world.learn_all();
         self.world.run(4_000);
-        // Records that were never committed may stay on a follower until the leader has others for
-        // their place.
+        // Uncommitted records may stay on a follower until the leader has other records at those
+        // offsets.
         let leader = self.world.entry().leader.expect("there is one").0;
         let last = self.world.publish(leader, records(40, "end"), Acks::All);
         self.world.run(1_000);

@@ -1,5 +1,5 @@
-//! Transactions in one partition: what a leader admits, and what every replica derives from its
-//! log.
+//! Transactions in one partition: which batches a leader accepts, and which state every replica
+//! derives from its log.
 
 use super::super::*;
 use super::world::*;

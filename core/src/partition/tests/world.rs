@@ -1,5 +1,5 @@
-//! Three brokers, their disks, a network that delivers when told to, and a controller that is one
-//! atomic register.
+//! A test cluster: three brokers with their disks, a network that delivers packets on demand, and a
+//! controller that is a single atomic register.
 
 use super::super::*;
 use crate::control::Ticket;
@@ -177,8 +177,8 @@ pub(super) struct World {
 use crate::invariants::Invariant;
 
 impl World {
-    /// Makes brokers 1..=3 with `partitions` partitions led by 1 in epoch 1, all in sync,
-    /// `min_isr` 2.
+    /// Creates brokers 1 to 3 with `partitions` partitions. Broker 1 leads in epoch 1, all replicas
+    /// are in sync, and `min_isr` is 2.
     pub(super) fn new(partitions: usize) -> Self {
         Self::with(partitions, &[1, 2, 3], Rules::default())
     }
@@ -266,8 +266,8 @@ impl World {
         world
     }
 
-    /// Disables keep-alives. With few partitions they would soon repair whatever a rule forgot to
-    /// send.
+    /// Disables keep-alives. With few partitions, they would quickly hide any update that a rule
+    /// forgot to send.
     pub(super) fn without_keep_alives(mut self) -> Self {
         self.keep_alives = false;
         for machine in self
@@ -349,7 +349,7 @@ impl World {
         node.volume = volume;
     }
 
-    /// Registers the current process of a broker with the controller, by the rules R1 to R3.
+    /// Registers the current process of a broker with the controller.
     pub(super) fn register(&mut self, id: u32) {
         let (run, volume) = (self.nodes[&id].run, self.nodes[&id].volume);
         self.edit(|image| register(image, id, run, volume));
@@ -467,8 +467,8 @@ impl World {
         }
     }
 
-    /// R2 and R3 after every step: what a leader commits extends what was committed, what a replica
-    /// shows is part of it.
+    /// Checks R2 and R3 after every step: a leader's commits extend the committed log, and each
+    /// replica's readable records are part of that log.
     fn check(&mut self, id: u32) {
         let node = &self.nodes[&id];
         for (partition, view) in &node.views {
@@ -476,8 +476,8 @@ impl World {
                 continue;
             };
             let chain = self.committed.entry(*partition).or_default();
-            // What lies below the log start stays on disk until the write that drops it is synced,
-            // but nobody can read it.
+            // Records below the log start stay on disk until the write that deletes them is synced,
+            // but they are not readable.
             let readable = view.log_start + 1..=view.high_watermark;
             let shown = disk
                 .batches
@@ -751,7 +751,7 @@ pub(super) fn edit_part(image: &mut Image, index: usize, change: impl Fn(&mut Pa
     image.topics.insert(TOPIC, Arc::new(topic));
 }
 
-/// Applies a registration (R1 to R3), and unfences the broker immediately.
+/// Applies a registration, and unfences the broker immediately.
 fn register(image: &mut Image, id: u32, run: RunId, volume: u128) {
     let broker_epoch = BrokerEpoch(image.at.version);
     let storage_id = StorageId(Uuid::from_u128(volume));

@@ -128,7 +128,8 @@ impl Reader {
         }
     }
 
-    /// Returns the headers of one record: first those that `order` names, in that order, then the others.
+    /// Returns the headers of one record: first those that `order` names, in that order, then the
+    /// others.
     pub(in crate::record) fn read(&mut self, json: &[u8], order: &[String]) -> Headers<'static> {
         let mut all = Headers::default();
         if json.is_empty() {

@@ -108,7 +108,8 @@ mod tests {
     use crate::ids::{LeaderEpoch, Offset};
     use crate::record::{Batch, BatchBuilder, Compression, Thinned, ValueKind};
 
-    /// Returns the offsets 100 to 299 as a plain, a compressed and a Kafka batch, and each also with most records compacted away.
+    /// Returns the offsets 100 to 299 as a plain, a compressed and a Kafka batch, and each also
+    /// with most records compacted away.
     fn forms() -> Vec<Batch> {
         let mut builder = BatchBuilder::new();
         for index in 0..200 {

@@ -31,7 +31,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Corrects a producer's header as Kafka does: some clients omit the greatest timestamp, which searches rely on.
+    /// Corrects a producer's header as Kafka does: some clients omit the greatest timestamp, which
+    /// searches rely on.
     pub(super) fn with_create_time(self, delta_max: i64) -> Self {
         let greatest =
             i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);

@@ -1,5 +1,6 @@
-//! Topic settings that [`TopicSettings`](super::TopicSettings) and [`CreateTopicRequest`](super::CreateTopicRequest) have no
-//! fields for. In JSON they are members of the same object.
+//! Topic settings that [`TopicSettings`](super::TopicSettings) and
+//! [`CreateTopicRequest`](super::CreateTopicRequest) have no fields for. In JSON they are members
+//! of the same object.
 
 use super::partitioner::Partitioner;
 use crate::control::image::TopicConfig;
@@ -81,7 +82,8 @@ impl<T> WithOptions<T> {
     }
 }
 
-// Not derived: with flattened fields, serde neither refuses unknown members nor reports where an error is.
+// Not derived: with flattened fields, serde neither refuses unknown members nor reports where an
+// error is.
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for WithOptions<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         from.deserialize_map(Body(PhantomData))

@@ -1,5 +1,5 @@
-//! Error codes that were added after [`ErrorCode`] was released. That enum is exhaustive, so it reads them as
-//! [`ErrorCode::Other`], and a [`Problem`] keeps their name in its `type`.
+//! Error codes that were added after [`ErrorCode`] was released. That enum is exhaustive, so it
+//! reads them as [`ErrorCode::Other`], and a [`Problem`] keeps their name in its `type`.
 
 use super::{ErrorCode, Problem};
 use serde::ser::SerializeMap;
@@ -21,7 +21,8 @@ pub enum ExtendedCode {
     DelayedRecordNotFound,
     /// A tenant is over its quota for a rate or for connections. A later attempt can succeed.
     RateLimited,
-    /// A tenant has reached its quota for stored bytes or partitions. Retrying does not help until that changes.
+    /// A tenant has reached its quota for stored bytes or partitions. Retrying does not help until
+    /// that changes.
     QuotaExceeded,
     /// The idempotency key of a publish was used for another request within the topic's window.
     IdempotencyKeyReused,
@@ -56,7 +57,8 @@ impl ExtendedCode {
             Self::TenantNotFound | Self::KeyNotFound | Self::DelayedRecordNotFound => 404,
             Self::RateLimited => 429,
             Self::IdempotencyKeyReused => 422,
-            // As in RFC 4331. A 403 or 409 would promise producers that no earlier attempt stored their records.
+            // As in RFC 4331. A 403 or 409 would promise producers that no earlier attempt stored
+            // their records.
             Self::QuotaExceeded => 507,
         }
     }

@@ -1,5 +1,6 @@
-//! A group's settings for a work queue, and its counts. These types have every field; [`super::GroupSettingsRequest`] and
-//! [`super::GroupWork`] cannot gain fields, because callers construct them.
+//! A group's settings for a work queue, and its counts. These types have every field;
+//! [`super::GroupSettingsRequest`] and [`super::GroupWork`] cannot gain fields, because callers
+//! construct them.
 
 use super::{BeginAt, DeadLetterMode};
 use crate::access::DEAD_LETTERS;
@@ -205,7 +206,8 @@ impl WorkStatus {
 }
 
 impl From<WorkStatus> for WorkSettings {
-    /// Returns the request that gives a new group these settings. It omits the defaults that older brokers would reject.
+    /// Returns the request that gives a new group these settings. It omits the defaults that older
+    /// brokers would reject.
     fn from(work: WorkStatus) -> Self {
         Self {
             topic: work.topic,

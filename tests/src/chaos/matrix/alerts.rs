@@ -1,4 +1,5 @@
-//! The chart's alerts, evaluated by `promtool` over the metrics of all brokers that respond, the faulty one included.
+//! The chart's alerts, evaluated by `promtool` over the metrics of all brokers that respond, the
+//! faulty one included.
 
 use super::faults::Injection;
 use crate::chaos::world::World;

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 /// The longest request timeout of the workload's clients.
 pub(super) const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(6);
-/// Less than any injected delay, so that a cluster which still waits for a slow broker does not count as serving.
+/// Less than any injected delay, so that a cluster which still waits for a slow broker does not
+/// count as serving.
 const LATENCY_MAX: Duration = Duration::from_millis(450);
 /// How long all requests must succeed. It spans a throttled broker's cycle.
 const STEADY: Duration = Duration::from_millis(1_200);
@@ -107,7 +108,8 @@ async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> an
     post("/commit", commit).await.map(drop)
 }
 
-/// Checks that health, the metric and an alert name the fault, and blame no healthy broker, once the cluster has had time to recover.
+/// Checks that health, the metric and an alert name the fault, and blame no healthy broker, once
+/// the cluster has had time to recover.
 pub(super) async fn is_named(
     world: &World,
     injection: &Injection,

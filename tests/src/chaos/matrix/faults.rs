@@ -9,7 +9,8 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The added latency in each direction.
 const SLOW_LINK: Duration = Duration::from_millis(500);
-/// A throttled process is stopped for less than a broker's session, so that it keeps missing only some heartbeats.
+/// A throttled process is stopped for less than a broker's session, so that it keeps missing only
+/// some heartbeats.
 const STOPPED: Duration = Duration::from_millis(900);
 const RUNNING: Duration = Duration::from_millis(100);
 
@@ -153,7 +154,8 @@ impl Injection {
         std::future::pending().await
     }
 
-    /// Returns a broker that is not faulty. Either end of a single cut link may be the one that the cluster drops.
+    /// Returns a broker that is not faulty. Either end of a single cut link may be the one that the
+    /// cluster drops.
     pub(super) fn witness(&self, world: &World, leader: u32) -> u32 {
         let others = world.cluster.others(self.victim).into_iter();
         others

@@ -1,5 +1,6 @@
-//! Real clients with their default settings, each in a process. Producers publish the lines of their input, and consumers print
-//! each value. Every consumer must get every line of every producer.
+//! Real clients with their default settings, each in a process. Producers publish the lines of
+//! their input, and consumers print each value. Every consumer must get every line of every
+//! producer.
 
 use super::RECOVERY;
 use crate::chaos::world::{EXTERNAL, World, group_beside_readers};
@@ -35,7 +36,8 @@ const LIBRDKAFKA_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Clients {
     /// `pubsub publish` and `pubsub subscribe`.
     Cli,
-    /// Also librdkafka, Java, and the streams of Python and JavaScript. `scripts/kafka-clients.sh` prepares this directory.
+    /// Also librdkafka, Java, and the streams of Python and JavaScript. `scripts/kafka-clients.sh`
+    /// prepares this directory.
     All(PathBuf),
 }
 
@@ -57,7 +59,8 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    /// Starts the clients with `first` at the head of their broker lists, and waits until they work.
+    /// Starts the clients with `first` at the head of their broker lists, and waits until they
+    /// work.
     pub(super) async fn start(
         world: &World,
         clients: &Clients,

@@ -441,7 +441,8 @@ impl MetadataChecks {
         })
     }
 
-    /// Notes an acknowledged change of the topic called `name` and checks that it is committed (M2).
+    /// Notes an acknowledged change of the topic called `name` and checks that it is committed
+    /// (M2).
     ///
     /// # Errors
     /// M2.

@@ -151,7 +151,8 @@ impl TransactionChecks {
         })
     }
 
-    /// Returns the newest transaction of an id that is known to have committed an offset, for each partition.
+    /// Returns the newest transaction of an id that is known to have committed an offset, for each
+    /// partition.
     pub fn offsets(&self, name: usize) -> BTreeMap<u32, usize> {
         let committed = self
             .all

@@ -41,7 +41,8 @@ struct Sent {
     delay_ms: u64,
     /// The offsets that had been reported to any consumer before.
     told: BTreeMap<TopicPartition, i64>,
-    /// The committed offsets in the coordinator's responses. They stand in for the client's `OffsetFetch`.
+    /// The committed offsets in the coordinator's responses. They stand in for the client's
+    /// `OffsetFetch`.
     committed: BTreeMap<TopicPartition, i64>,
 }
 
@@ -137,7 +138,8 @@ impl World {
         Some((id, self.nodes.get(&id)?.process.as_ref()?.serial))
     }
 
-    /// Returns the consumer's broker. It changes brokers when its own is gone, and sometimes without a reason.
+    /// Returns the consumer's broker. It changes brokers when its own is gone, and sometimes
+    /// without a reason.
     fn kafka_connection(&mut self, which: usize) -> Option<Process> {
         let connected = self.members.list[which].client().connected;
         let mut connected =

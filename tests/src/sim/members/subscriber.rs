@@ -1,4 +1,5 @@
-//! Consumers that use Kafka's consumer protocol (KIP-848). They share the group and its checks with the other consumers.
+//! Consumers that use Kafka's consumer protocol (KIP-848). They share the group and its checks with
+//! the other consumers.
 
 use super::{Ask, Asked, LEASE_MS, consumer, group};
 use crate::sim::checks::Checked;

@@ -117,7 +117,8 @@ fn forget(world: &mut World, broker: BrokerId) -> Flow {
     })
 }
 
-/// The cluster grows under faults, shrinks, and forgets two brokers. One returns with its old volume, one with a new one.
+/// The cluster grows under faults, shrinks, and forgets two brokers. One returns with its old
+/// volume, one with a new one.
 pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     lopsided(world)?;
     start_rebalance(world)?;

@@ -86,7 +86,8 @@ pub(super) fn broker_reaches_only_the_controller(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Creates a topic with two replicas, and returns a partition that the controller has no replica of.
+/// Creates a topic with two replicas, and returns a partition that the controller has no replica
+/// of.
 fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Flow<TopicPartition> {
     let topic = world.create_topic("pairs", 6, 2, min_isr)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;
@@ -101,7 +102,8 @@ fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Fl
     }
 }
 
-/// A broker reaches the whole ISR of a partition, but not the controller, which fences it. It learns that from its peer.
+/// A broker reaches the whole ISR of a partition, but not the controller, which fences it. It
+/// learns that from its peer.
 pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 1)?;

@@ -164,7 +164,8 @@ pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A replication storm with slow disks, in which one broker loses its newest writes once, alone or as all brokers crash.
+/// A replication storm with slow disks, in which one broker loses its newest writes once, alone or
+/// as all brokers crash.
 pub(super) fn damage_storm(world: &mut World) -> Flow {
     begin(world)?;
     world.start_clients((5, 25));

@@ -380,7 +380,8 @@ pub(super) fn two_amnesiacs_found_a_cluster(world: &mut World) -> Flow {
     })
 }
 
-/// The only founder comes back with an empty volume, while the other brokers are down and then while they run.
+/// The only founder comes back with an empty volume, while the other brokers are down and then
+/// while they run.
 pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     let founder = BrokerId(1);
     controller_but(world, None)?;
@@ -476,7 +477,8 @@ pub(super) fn discovery_restart_empty(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter's volume is replaced while another voter's candidacy for the present epoch is still open.
+/// A voter's volume is replaced while another voter's candidacy for the present epoch is still
+/// open.
 pub(super) fn candidate_survives_same_epoch_accept(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;

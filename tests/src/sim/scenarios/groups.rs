@@ -96,7 +96,8 @@ pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A group reads two topics with equal partition counts while its members leave, die and join, and its coordinator restarts.
+/// A group reads two topics with equal partition counts while its members leave, die and join, and
+/// its coordinator restarts.
 pub(super) fn group_of_two_topics_loses_members(world: &mut World) -> Flow {
     let topics = [
         world.create_topic("orders", 2, 3, 2)?,
@@ -143,7 +144,8 @@ pub(super) fn kafka_members_under_faults(world: &mut World) -> Flow {
     ordinary(world)
 }
 
-/// As [`group_of_two_topics_loses_members`], with only consumers that use Kafka's consumer protocol.
+/// As [`group_of_two_topics_loses_members`], with only consumers that use Kafka's consumer
+/// protocol.
 pub(super) fn kafka_subscribers_rebalance(world: &mut World) -> Flow {
     world.members.subscribers_of_three = 3;
     group_of_two_topics_loses_members(world)

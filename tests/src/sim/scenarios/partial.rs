@@ -95,7 +95,8 @@ pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Any one broker's syncs take half a second. It is in sync again as soon as the partition needs it.
+/// Any one broker's syncs take half a second. It is in sync again as soon as the partition needs
+/// it.
 pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
     let (cast, broker) = (cast(world)?, someone(world));
     world.slow_syncs(broker, 500);
@@ -203,7 +204,8 @@ pub(super) fn disk_is_slow_again_and_again(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader's replication requests get lost in both directions, while its heartbeats and reports arrive.
+/// A leader's replication requests get lost in both directions, while its heartbeats and reports
+/// arrive.
 pub(super) fn leader_reaches_no_follower(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.run_for(5_000)?;

@@ -11,8 +11,8 @@ use pubsub_core::repair::{Coverage, fitted, may_replace_volume};
 /// Logs differ only near their ends.
 const NEWEST_BATCHES: usize = 20;
 
-/// Repairs a broker's newest batches from each other replica, as if they were corrupt. Checks that none changes, and returns how
-/// many copies were accepted.
+/// Repairs a broker's newest batches from each other replica, as if they were corrupt. Checks that
+/// none changes, and returns how many copies were accepted.
 pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize> {
     let mut repairs = Vec::new();
     for source in world.ids().into_iter().filter(|id| *id != broker) {

@@ -100,7 +100,8 @@ impl World {
         Ok(())
     }
 
-    /// Abandons all open transactions, which must time out. New producers must then commit, and nothing may be incomplete.
+    /// Abandons all open transactions, which must time out. New producers must then commit, and
+    /// nothing may be incomplete.
     ///
     /// # Errors
     /// [`crate::sim::world::Stop`] if an invariant broke.

@@ -46,7 +46,8 @@ struct Case {
     wait: Wait,
     role: Role,
     loss: Loss,
-    /// Whether a record arrives after the revocation. Without one, nothing but the revocation can end the wait.
+    /// Whether a record arrives after the revocation. Without one, nothing but the revocation can
+    /// end the wait.
     publishes: bool,
 }
 

@@ -58,7 +58,8 @@ pub(super) struct Row {
     pub(super) need: Need,
     pub(super) query: &'static str,
     pub(super) body: &'static str,
-    /// The method and path to send, instead of the route's own; `{via}` is the broker that receives it.
+    /// The method and path to send, instead of the route's own; `{via}` is the broker that receives
+    /// it.
     pub(super) instead: Option<&'static str>,
     /// A request that an administrator sends first, with its body.
     pub(super) preparation: Option<(&'static str, &'static str)>,

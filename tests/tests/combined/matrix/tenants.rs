@@ -84,7 +84,8 @@ async fn check(
         before == after,
         "refused requests changed\n  {before}\nto\n  {after}"
     );
-    // The rows that need nothing include the steps of a login, which an authenticated connection cannot repeat.
+    // The rows that need nothing include the steps of a login, which an authenticated connection
+    // cannot repeat.
     if is_served && !row.need.is_met_by(Principal::Anonymous) {
         let outcome = send(&member, via, row, &fixture).await?;
         ensure!(

@@ -42,7 +42,8 @@ static CLUSTER: Shared = Shared::new(|| {
     }
 });
 
-/// The role of the broker that receives a request. Only the leader has a replica, so the others must forward it.
+/// The role of the broker that receives a request. Only the leader has a replica, so the others
+/// must forward it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Controller,
@@ -220,7 +221,8 @@ impl World {
 }
 
 impl Fixture {
-    /// Replaces the placeholders of a row. `{new}` is a topic that does not exist, and `{broker}` has no replica.
+    /// Replaces the placeholders of a row. `{new}` is a topic that does not exist, and `{broker}`
+    /// has no replica.
     pub(super) fn fill(&self, text: &str) -> String {
         let text = text
             .replace("{topic}", &self.topic)

@@ -48,7 +48,8 @@ impl Run {
             .await
     }
 
-    /// Publishes a record with a new idempotency key, either now or with a delay that outlasts the run.
+    /// Publishes a record with a new idempotency key, either now or with a delay that outlasts the
+    /// run.
     pub(super) async fn publish_keyed(
         &mut self,
         topic: usize,
@@ -84,7 +85,8 @@ impl Run {
         self.read_first_time(topic, position).await
     }
 
-    /// Repeats every keyed publish, and reuses its key for another record. Neither may store anything.
+    /// Repeats every keyed publish, and reuses its key for another record. Neither may store
+    /// anything.
     pub(super) async fn repeat_keyed(&mut self, topic: usize) -> Result<()> {
         let model = &self.topics[topic];
         for keyed in &model.keyed {
@@ -334,7 +336,8 @@ impl Run {
         Ok(())
     }
 
-    /// Compares the list of a queue's dead letters with the model, and returns those that are not redriven.
+    /// Compares the list of a queue's dead letters with the model, and returns those that are not
+    /// redriven.
     pub(super) async fn check_dead_letters(
         &self,
         topic: usize,

@@ -49,7 +49,8 @@ impl Run {
         Ok(())
     }
 
-    /// Polls as the only member of the consumer group, which must continue after the committed offsets.
+    /// Polls as the only member of the consumer group, which must continue after the committed
+    /// offsets.
     pub(super) async fn poll(&self, topic: usize) -> Result<()> {
         let (model, group) = (&self.topics[topic], &self.group);
         let next = |partition| model.commits.get(&partition).map_or(0, |(next, _)| *next);

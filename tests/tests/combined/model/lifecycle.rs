@@ -180,7 +180,8 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Turns compaction on, and waits until it has removed a record. It then keeps running during later operations.
+    /// Turns compaction on, and waits until it has removed a record. It then keeps running during
+    /// later operations.
     pub(super) async fn compact(&mut self, topic: usize, version: Option<Version>) -> Result<()> {
         if self.topics[topic].compact {
             return Ok(());
@@ -357,9 +358,11 @@ impl Run {
         Ok(())
     }
 
-    /// Backs up, deletes all topics and groups, and restores them. Only jobs in flight change: their attempt is repeated.
+    /// Backs up, deletes all topics and groups, and restores them. Only jobs in flight change:
+    /// their attempt is repeated.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        // Whether markers at the end of a log are restored would depend on when the delayed record arrives.
+        // Whether markers at the end of a log are restored would depend on when the delayed record
+        // arrives.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
             let (model, log) = (
                 &self.topics[*topic],

@@ -64,13 +64,15 @@ pub(super) enum Action {
         samples: Vec<Sample>,
         pick: usize,
     },
-    /// Leaves a record pending, so that a restart, restore or recreation can follow before it is due.
+    /// Leaves a record pending, so that a restart, restore or recreation can follow before it is
+    /// due.
     Delay {
         sample: Sample,
         delay_ms: u64,
         pick: usize,
     },
-    /// Publishes with a new idempotency key. A delayed record stays pending for the rest of the run.
+    /// Publishes with a new idempotency key. A delayed record stays pending for the rest of the
+    /// run.
     PublishKeyed {
         sample: Sample,
         is_delayed: bool,
@@ -85,7 +87,8 @@ pub(super) enum Action {
     Redrive {
         queue: usize,
     },
-    /// Writes records and perhaps an offset in the open transaction, or begins one with this version of the protocol.
+    /// Writes records and perhaps an offset in the open transaction, or begins one with this
+    /// version of the protocol.
     Transact {
         version: Version,
         samples: Vec<Sample>,
@@ -134,7 +137,8 @@ pub(super) enum Action {
         to: usize,
     },
     Lag,
-    /// Sets or resets the record limit and one other setting, with IncrementalAlterConfigs or AlterConfigs.
+    /// Sets or resets the record limit and one other setting, with IncrementalAlterConfigs or
+    /// AlterConfigs.
     Configure {
         incremental: bool,
         allows_huge: bool,

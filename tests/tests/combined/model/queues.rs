@@ -118,7 +118,8 @@ impl Run {
         self.retake_if_compacted(topic).await
     }
 
-    /// Leaves no job of a compacted topic waiting for a retry, because the next publish could supersede it.
+    /// Leaves no job of a compacted topic waiting for a retry, because the next publish could
+    /// supersede it.
     pub(super) async fn retake_if_compacted(&mut self, topic: usize) -> Result<()> {
         for queue in 0..2 {
             while self.topics[topic].compact && self.topics[topic].queues[queue].has_waiting() {

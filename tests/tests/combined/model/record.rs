@@ -248,7 +248,8 @@ impl Expected {
         Self::new(kafka, http, Protocol::Http)
     }
 
-    /// Returns the record that results when a client reads this one and publishes it, both over `protocol`.
+    /// Returns the record that results when a client reads this one and publishes it, both over
+    /// `protocol`.
     pub(super) fn over(&self, protocol: Protocol) -> Self {
         match protocol {
             Protocol::Http => Self::from_http(self.http.clone()),
@@ -317,7 +318,8 @@ impl Expected {
                 expected.to_string()
             );
         }
-        // Compaction may remove a record from one replica before it is first read, and later from another.
+        // Compaction may remove a record from one replica before it is first read, and later from
+        // another.
         let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
         ensure!(
             is_timely,

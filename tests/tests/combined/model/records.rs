@@ -315,7 +315,8 @@ impl Run {
         self.check_end(topic, (partition, from), &offsets).await
     }
 
-    /// Checks that a read reached the last visible record, which nothing supersedes, and that no record follows.
+    /// Checks that a read reached the last visible record, which nothing supersedes, and that no
+    /// record follows.
     async fn check_end(
         &self,
         topic: usize,
@@ -366,7 +367,8 @@ impl Run {
         Ok(offsets)
     }
 
-    /// Reads until `end` or beyond. A follower learns a little later than its leader that a record is committed.
+    /// Reads until `end` or beyond. A follower learns a little later than its leader that a record
+    /// is committed.
     pub(super) async fn read_http(
         &self,
         topic: usize,

@@ -45,7 +45,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Returns the combinations that were reached, or the error and the number of operations that led to it.
+    /// Returns the combinations that were reached, or the error and the number of operations that
+    /// led to it.
     pub(super) async fn all(
         caller: &Caller,
         operations: &[Operation],

@@ -71,8 +71,9 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Returns whether a batch exceeds the topic's limit, after checking that the broker refuses it. With `murmur2`, the broker
-    /// must also refuse a key over HTTP in any partition but its own.
+    /// Returns whether a batch exceeds the topic's limit, after checking that the broker refuses
+    /// it. With `murmur2`, the broker must also refuse a key over HTTP in any partition but its
+    /// own.
     pub(super) async fn is_refused(
         &mut self,
         topic: usize,

@@ -200,7 +200,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the jobs that a queue has not finished. A redriven record is a job only of the group in which it failed.
+    /// Returns the jobs that a queue has not finished. A redriven record is a job only of the group
+    /// in which it failed.
     pub(super) fn unfinished(&self, queue: usize) -> Vec<Position> {
         let Queue { group, jobs, .. } = &self.queues[queue];
         let is_foreign = |(topic, owner): (&str, &str)| topic == self.name && owner != group;

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 
-/// A topic of the tenant `NAME-a`, which the tenant `NAME-b` and the namespace `NAME-c` may use too.
+/// A topic of the tenant `NAME-a`, which the tenant `NAME-b` and the namespace `NAME-c` may use
+/// too.
 struct Sharing {
     topic: String,
     admin: Caller,

@@ -1,4 +1,5 @@
-//! Scheduled backups into an S3 server in the cluster, and a restore after the release's namespace is gone.
+//! Scheduled backups into an S3 server in the cluster, and a restore after the release's namespace
+//! is gone.
 
 use super::ORDERLY_PAUSE_MAX;
 use crate::{OTHER_NAMESPACE, figure, judge, release};

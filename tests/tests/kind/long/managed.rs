@@ -65,7 +65,8 @@ fn counts(brokers: &[Value], field: &str) -> Vec<usize> {
         .collect()
 }
 
-/// Waits until the operator is done, and each broker's replicas and leaders are within 10 % of the mean.
+/// Waits until the operator is done, and each broker's replicas and leaders are within 10 % of the
+/// mean.
 async fn settles_at(release: &Release, size: usize, began: Instant) {
     reports(release, "readyBrokers", &size.to_string()).await;
     let is_even = |counts: Vec<usize>| {

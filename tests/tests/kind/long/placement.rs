@@ -30,7 +30,8 @@ async fn workers() -> Vec<Value> {
         .clone()
 }
 
-/// Reserves 30 % of a node's CPU and memory with a pod that never starts, because its image does not exist.
+/// Reserves 30 % of a node's CPU and memory with a pod that never starts, because its image does
+/// not exist.
 async fn reserve(namespace: &Namespace, node: &Value) {
     let amount = |name: &str, unit: &str| -> u64 {
         node["status"]["capacity"][name]

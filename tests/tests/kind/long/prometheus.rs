@@ -1,4 +1,5 @@
-//! A real Prometheus scrapes a release, configured from the chart's ServiceMonitors and PrometheusRule.
+//! A real Prometheus scrapes a release, configured from the chart's ServiceMonitors and
+//! PrometheusRule.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, release, topic};
 use anyhow::ensure;
@@ -52,7 +53,8 @@ async fn define_resources() {
     }
 }
 
-/// Translates a ServiceMonitor into a scrape job with the Prometheus Operator's default target labels.
+/// Translates a ServiceMonitor into a scrape job with the Prometheus Operator's default target
+/// labels.
 fn scrape_job(monitor: &Value) -> Value {
     let (spec, endpoint) = (&monitor["spec"], &monitor["spec"]["endpoints"][0]);
     let fields = |object: &Value| {
@@ -223,7 +225,8 @@ fn expressions(rules: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns an expression's selectors, changed to match a healthy cluster and to require the labels that it groups or joins by.
+/// Returns an expression's selectors, changed to match a healthy cluster and to require the labels
+/// that it groups or joins by.
 fn selectors(expression: &str) -> Vec<String> {
     let lists = [" by (", " on ("]
         .into_iter()

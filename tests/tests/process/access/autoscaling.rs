@@ -1,4 +1,5 @@
-//! The KEDA sample, followed as KEDA's `metrics-api` scaler would: its URL, token, grant and value location.
+//! The KEDA sample, followed as KEDA's `metrics-api` scaler would: its URL, token, grant and value
+//! location.
 
 use super::*;
 use serde::Deserialize;

@@ -1,4 +1,5 @@
-//! Grants hold on every broker, whichever one executes a request, and whatever headers a client sends.
+//! Grants hold on every broker, whichever one executes a request, and whatever headers a client
+//! sends.
 
 use super::{CLUSTER, ask_at, create, granted, root_json};
 use pubsub_tests::http::{Content, Http};

@@ -1,4 +1,5 @@
-//! Dead letters are listed and redriven only with the grants that reading and publishing them would need.
+//! Dead letters are listed and redriven only with the grants that reading and publishing them would
+//! need.
 
 use super::{CLUSTER, ask_at, create, granted, root_json};
 use serde_json::json;

@@ -54,7 +54,8 @@ async fn send(cluster: &Cluster, via: u32, token: &str, operation: &str, body: &
         .unwrap()
 }
 
-/// Creates a grant for the topics and groups `shop*`, and returns its token once every broker knows it.
+/// Creates a grant for the topics and groups `shop*`, and returns its token once every broker knows
+/// it.
 async fn granted(cluster: &Cluster, account: &str, allow: &[&str]) -> String {
     call(
         cluster,
@@ -92,7 +93,8 @@ async fn run(
     output(command.args(flags).env("PUBSUB_TOKEN", token)).await
 }
 
-/// Creates a topic with one replica of each partition, so that most requests are forwarded, and all kinds of state.
+/// Creates a topic with one replica of each partition, so that most requests are forwarded, and all
+/// kinds of state.
 async fn fill(cluster: &Cluster, topic: &str) {
     call(
         cluster,

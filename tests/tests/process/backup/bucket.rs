@@ -1,4 +1,5 @@
-//! Backups in a real S3 server. Every command gets an endpoint on loopback and the tests' credentials, and no other variable.
+//! Backups in a real S3 server. Every command gets an endpoint on loopback and the tests'
+//! credentials, and no other variable.
 
 mod faults;
 mod increments;
@@ -120,7 +121,8 @@ impl World {
         }
     }
 
-    /// Restores a topic of the newest backup under a new name, and checks that it equals the original.
+    /// Restores a topic of the newest backup under a new name, and checks that it equals the
+    /// original.
     async fn assert_restores(&self, topic: &str, partitions: u32) {
         let copy = pubsub_tests::cluster::topic::unique("copy");
         self.run(&format!("restore URL --topic {topic} --as {copy} --rf 1"))

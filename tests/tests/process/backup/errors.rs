@@ -29,7 +29,8 @@ fn batch(offset: u64, kind: ValueKind, value: &[u8]) -> Batch {
         .unwrap()
 }
 
-/// Writes a backup in the first format. Each topic has one partition, and retains records for a day.
+/// Writes a backup in the first format. Each topic has one partition, and retains records for a
+/// day.
 fn write_backup(dir: &Path, topics: &[(&str, Vec<Batch>)]) {
     let topics = topics.iter().map(|(name, batches)| {
         let bytes: Vec<u8> = batches.iter().flat_map(|batch| batch.bytes().to_vec()).collect();

@@ -131,7 +131,8 @@ async fn await_scrubbed(cluster: &Cluster, id: u32) {
 
 struct Workload {
     cluster: Arc<Cluster>,
-    /// Has size retention, a group, an idempotent producer, an idempotency key and a delayed record.
+    /// Has size retention, a group, an idempotent producer, an idempotency key and a delayed
+    /// record.
     orders: Topic,
     /// A compacted topic.
     prices: Topic,

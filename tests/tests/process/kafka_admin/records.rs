@@ -34,7 +34,8 @@ async fn delete(
     .await
 }
 
-/// Returns the offsets of the records that a broker returns from the start of the log, as whole batches.
+/// Returns the offsets of the records that a broker returns from the start of the log, as whole
+/// batches.
 async fn offsets_in_batches(topic: &Topic, via: u32, path: &str) -> Vec<u64> {
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
     let response = Http::new()

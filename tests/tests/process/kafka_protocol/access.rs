@@ -57,7 +57,8 @@ async fn administer(cluster: &Cluster, method: &str, path: &str, body: Option<Va
         .unwrap()
 }
 
-/// Connects as the account `shop/{name}`, which has these permissions on the topics that match a pattern.
+/// Connects as the account `shop/{name}`, which has these permissions on the topics that match a
+/// pattern.
 async fn connect(cluster: &Cluster, name: &str, topics: &str, allow: &[&str]) -> Connection {
     let account = format!("shop/{name}");
     let grant = json!({"service_accounts": [account], "topics": [topics], "allow": allow});

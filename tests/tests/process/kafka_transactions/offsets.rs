@@ -1,4 +1,5 @@
-//! The consumer's membership fences the offsets that it commits in a transaction, and those that it fetches.
+//! The consumer's membership fences the offsets that it commits in a transaction, and those that it
+//! fetches.
 
 use super::{CLUSTER, VERSIONS, start};
 use bytes::Bytes;
@@ -10,8 +11,8 @@ use pubsub_tests::kafka::transactions::{Commit, Version};
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
 
-/// Joins the group `name` for the topic `name`, with the consumer protocol if there is no assignor. Returns the member id and its
-/// generation or epoch.
+/// Joins the group `name` for the topic `name`, with the consumer protocol if there is no assignor.
+/// Returns the member id and its generation or epoch.
 async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (String, i32) {
     let Some(assignor) = assignor else {
         let joined = client.call(

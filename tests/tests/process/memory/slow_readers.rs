@@ -141,7 +141,8 @@ impl Consumers {
             send_fetch(&mut self.kafka, &setup.topic.name, &[next], 1 << 20).await;
             let batches = fetched(&self.kafka.receive().await.unwrap()).remove(0);
             self.slowest = self.slowest.max(began.elapsed());
-            // A fetch that got no memory in time is empty, and a Kafka consumer then sends the next one.
+            // A fetch that got no memory in time is empty, and a Kafka consumer then sends the next
+            // one.
             if batches.is_empty() {
                 assert!(
                     progressed.elapsed() < scaled(Duration::from_secs(20)),
@@ -157,7 +158,8 @@ impl Consumers {
     }
 }
 
-/// Reads normally while slow readers wait for their responses, and with new connections once they all have one.
+/// Reads normally while slow readers wait for their responses, and with new connections once they
+/// all have one.
 async fn flood(kinds: &[Kind], via: u32, readers: usize) {
     let _alone = alone().await;
     let setup = setup().await;

@@ -12,8 +12,8 @@ use pubsub_tests::kafka::batch::Record;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Publishes records that a conversion would change, over both protocols, and returns how many are from Kafka and how many there
-/// are in all.
+/// Publishes records that a conversion would change, over both protocols, and returns how many are
+/// from Kafka and how many there are in all.
 async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usize) {
     let headers = [
         ("z", Some(&b"1"[..])),
@@ -72,7 +72,8 @@ async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usi
     (records.len(), records.len() + plain.len())
 }
 
-/// Asserts that two topics hold the same records, apart from dead-letter headers and the times at which brokers appended them.
+/// Asserts that two topics hold the same records, apart from dead-letter headers and the times at
+/// which brokers appended them.
 async fn assert_copied(
     cluster: &Cluster,
     original: &Topic,

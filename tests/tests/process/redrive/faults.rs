@@ -129,7 +129,8 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
 
     queue.write_letters(&dead, 2_500..8_000, 2).await;
 
-    // One partition accepts its batch and the other is offline, so the intent stays open and half published.
+    // One partition accepts its batch and the other is offline, so the intent stays open and half
+    // published.
     let half = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
     half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
         .await;

@@ -75,7 +75,8 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
-/// Restores into a broker with the clock of the fixtures, so that the delayed records are still pending.
+/// Restores into a broker with the clock of the fixtures, so that the delayed records are still
+/// pending.
 async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
     let clock = (
         "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),

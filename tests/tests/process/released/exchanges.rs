@@ -44,7 +44,8 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to that of a recorded start.
+/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to that of a
+/// recorded start.
 pub(super) fn clock_offset_ms(start: &Value) -> String {
     let now_ms = i64::try_from(
         SystemTime::now()

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Files that state the version, and the text before it. Every line that begins with that text counts.
+/// Files that state the version, and the text before it. Every line that begins with that text
+/// counts.
 const PLACES: &[(&str, &str)] = &[
     ("Cargo.toml", "version = \""),
     ("charts/pubsub/Chart.yaml", "version: "),

@@ -6,7 +6,8 @@ use super::exchanges::{
 };
 use pubsub_tests::cluster::{Cluster, ports};
 
-/// Returns a cluster whose only broker is stopped, with a copy of a released broker's files as its data.
+/// Returns a cluster whose only broker is stopped, with a copy of a released broker's files as its
+/// data.
 async fn stopped_on(name: &str) -> Cluster {
     let cluster = single_broker().await;
     cluster.kill9(1);
@@ -31,7 +32,8 @@ async fn finds_everything(name: &str, key: &str) {
     }
 }
 
-/// Repeats the recorded starts of a broker. Each has its own clock, so the result does not depend on today's date.
+/// Repeats the recorded starts of a broker. Each has its own clock, so the result does not depend
+/// on today's date.
 async fn behaves_as_the_release_did(name: &str) {
     let cluster = stopped_on(name).await;
     let kafka = ports::free();

@@ -26,7 +26,8 @@ pub(super) struct Expected {
 
 pub(super) struct Fixture {
     is_encrypted: bool,
-    /// The volume after a regular stop, after a crash, and after a crash that followed a checkpoint.
+    /// The volume after a regular stop, after a crash, and after a crash that followed a
+    /// checkpoint.
     pub(super) volumes: [TempDir; 3],
     /// A copy from earlier in the last run.
     pub(super) older: TempDir,

@@ -1,7 +1,9 @@
-//! Replays a trace of `trace.c`, and builds what a disk may hold if the power fails after any part of it.
+//! Replays a trace of `trace.c`, and builds what a disk may hold if the power fails after any part
+//! of it.
 //!
-//! A write is durable once its file is synced, and a directory entry once its directory is. Until then, each page of a write and each
-//! change of a directory may survive or not, in any combination. A rename is atomic.
+//! A write is durable once its file is synced, and a directory entry once its directory is. Until
+//! then, each page of a write and each change of a directory may survive or not, in any
+//! combination. A rename is atomic.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;

@@ -103,7 +103,8 @@ impl Workload {
     }
 }
 
-/// A commit of less than 512 bytes for a topic goes into the head, and one of 8 KiB into a segment. An extent has up to 2 KiB.
+/// A commit of less than 512 bytes for a topic goes into the head, and one of 8 KiB into a segment.
+/// An extent has up to 2 KiB.
 fn commits(plan: &mut Plan) {
     let in_epoch = |epoch, write| ReplicaWrite {
         leader_epoch: LeaderEpoch(epoch),

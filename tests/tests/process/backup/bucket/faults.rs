@@ -10,7 +10,8 @@ use pubsub_tests::quotas::{settings, token_of};
 use pubsub_tests::s3::{Gate, KEY_ID, SECRET_KEY, Then};
 use serde_json::{Value, json};
 
-/// Returns a world with a backup of six partitions, each of which has received another record since.
+/// Returns a world with a backup of six partitions, each of which has received another record
+/// since.
 async fn world() -> (World, String, u64) {
     let world = World::start().await;
     world
