@@ -8,7 +8,6 @@ import sys
 
 import pytest
 from cluster import ROOT, eventually, program
-
 from pubsub_client.testing import local_cluster
 
 
@@ -24,8 +23,8 @@ def test_the_example_of_the_guide_passes(tmp_path):
     (tmp_path / "test_orders.py").write_text(example)
 
     environment = {**os.environ, "PUBSUB_PROGRAM": program()}
-    run = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert run.returncode == 0, run.stdout
+    run = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, env=environment, check=False)
+    assert run.returncode == 0
 
 
 def test_leaving_the_block_stops_the_brokers_and_deletes_their_data():
