@@ -91,7 +91,7 @@ fn rate(text: &str) -> Result<Limit, &'static str> {
     size(text.strip_suffix("/s").unwrap_or(text))
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub quota` subcommand.
 pub(crate) async fn run(command: QuotaCommand) -> Result<(), Failure> {
     match command {
         QuotaCommand::Set {

@@ -312,7 +312,8 @@ impl<'a> Restore<'a> {
                     too_old = true;
                     Ok(true)
                 }
-                // Even if the tenant is over its quota, the topic may already have all its records.
+                // A quota error is not a failure yet, because the topic may already have all its
+                // records.
                 Err(error) if is_over_quota(&error) => Ok(false),
                 Err(error) => match error.code() {
                     Some(ErrorCode::TopicNotFound | ErrorCode::UnexpectedEnd) => Ok(false),
@@ -458,8 +459,8 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Creates a topic without the limits that would reject or immediately delete some of its records.
-/// Returns whether the topic has an owner.
+/// Creates a topic unless it exists. Omits the limits that would reject or immediately delete some
+/// of the restored records. Returns whether the topic has an owner.
 async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
     match admin.topic(&topic.name).await {
         Ok(found) if found.partitions.len() == topic.logs.len() => {

@@ -23,7 +23,8 @@ pub(crate) async fn stop_signal() -> &'static str {
     }
 }
 
-/// Waits until standard input is closed, which happens however the parent process exits.
+/// Waits until standard input is closed. That happens when the parent process exits, no matter how
+/// it exits.
 pub(crate) async fn stdin_closed() {
     // An input that can't be read counts as closed.
     let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;

@@ -30,8 +30,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait at startup for a broker to respond. It exceeds an election plus a session
 /// timeout.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// The maximum poll wait with `--until-end`. A poll before the end offset only has to wait if the
-/// partition was emptied.
+/// The maximum poll wait with `--until-end`. It can be short, because a poll below the end offset
+/// returns immediately unless the partition has been emptied.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The text after the command's help.

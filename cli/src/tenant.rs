@@ -67,7 +67,7 @@ pub(crate) struct SetArgs {
     connection: Connection,
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub tenant` subcommand.
 pub(crate) async fn run(command: TenantCommand) -> Result<(), Failure> {
     match command {
         TenantCommand::Set(args) => set(args).await?,

@@ -277,7 +277,7 @@ fn json(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|error| format!("not JSON: {error}"))
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub topic` subcommand.
 pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
     match command {
         TopicCommand::Create(args) => create(args).await,

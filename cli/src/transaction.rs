@@ -70,7 +70,7 @@ pub(crate) struct HangingArgs {
     first_offset: u64,
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub transaction` subcommand.
 pub(crate) async fn run(command: TransactionCommand) -> Result<(), Failure> {
     match command {
         TransactionCommand::List {

@@ -24,7 +24,8 @@ const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum number of commands that run concurrently.
 const WORKERS_MAX: i64 = 1_000;
 
-/// The usage line shows the command last, because all arguments after `--exec` belong to it.
+/// The usage text. It shows `--exec` last, because all arguments after that option belong to the
+/// user's command.
 pub(crate) const USAGE: &str = "pubsub work [OPTIONS] --group <NAME> <TOPIC> --exec <COMMAND>...
        pubsub work [OPTIONS] --group <NAME> <TOPIC> --post <URL>";
 

@@ -77,7 +77,7 @@ impl Cluster {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // If the program fails immediately, it does not read its input.
+        // Ignore write errors. If the program fails immediately, it does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input);
         child.wait_with_output().unwrap()
     }
@@ -154,7 +154,8 @@ fn clusters_that_start_together_all_run_and_no_two_name_the_same_port_for_kafka(
     let clusters = starting.map(|thread| thread.join()).map(Result::unwrap);
     let said = clusters.iter().flat_map(|cluster| &cluster.greeting);
     let offers: Vec<&String> = said.filter(|line| line.contains("Kafka")).collect();
-    // There is no such line if another program uses the Kafka port.
+    // At most one cluster can bind the Kafka port and mention it in its startup message. None does
+    // if another program uses the port.
     assert!(offers.len() <= 1, "{offers:?}");
 }
 

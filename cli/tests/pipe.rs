@@ -27,7 +27,7 @@ struct Broker {
     committed: Arc<Mutex<Vec<i64>>>,
     /// Whether commits are fenced because another member has joined the group.
     fences: Arc<AtomicBool>,
-    /// Whether that other member has the same consumer id.
+    /// Whether the member that causes the fencing has the same consumer id as the fenced consumer.
     taken_over: Arc<AtomicBool>,
     /// Whether commits get no response.
     silent: Arc<AtomicBool>,
@@ -168,7 +168,7 @@ async fn pubsub(brokers: &str, arguments: &[&str], input: String) -> Output {
         .stderr(Stdio::piped());
     let run = move || {
         let mut child = command.spawn().unwrap();
-        // If the program fails immediately, it does not read its input.
+        // Ignore write errors. If the program fails immediately, it does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         child.wait_with_output().unwrap()
     };
@@ -439,7 +439,8 @@ fn interrupt(child: &Child, signal: Signal) {
 /// Waits until the program has printed the topic's three records, interrupts it, and returns its
 /// exit code.
 async fn interrupted(url: &str, signal: Signal, arguments: &[&str]) -> Option<i32> {
-    // Under `nohup`, the tests ignore SIGHUP, and child processes would inherit that.
+    // Restore the default action for SIGHUP. Under `nohup` the test process ignores that signal,
+    // and the child process would inherit the setting.
     let mut command = Command::new("env");
     command.args([
         "--default-signal=HUP",

@@ -358,8 +358,9 @@ impl Admin {
         self.transport.json(Request::get("/admin/brokers")).await
     }
 
-    /// Returns up to `limit` events from the responding broker's event log: those after the event
-    /// with the id `after` (an id from the same broker), or else the newest ones.
+    /// Returns up to `limit` events from the responding broker's event log. If `after` is given,
+    /// returns the events that follow the event with that id, which must come from the same broker.
+    /// Otherwise, returns the newest events.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -372,8 +373,8 @@ impl Admin {
             .await
     }
 
-    /// Returns a stream of the events after the event with the id `after`, or of new events only.
-    /// No request is sent yet.
+    /// Returns a stream of the events that follow the event with the id `after`. If `after` is
+    /// `None`, the stream has only new events. No request is sent yet.
     pub fn follow_events(&self, after: Option<String>) -> EventStream {
         EventStream::new(self.transport.fork(), after)
     }
@@ -431,11 +432,12 @@ impl Admin {
     }
 
     /// Elects a leader for one partition of a topic, or for all of them. The new leader is
-    /// `broker`, or else the preferred replica if it is in sync. With `unclean`, a leaderless
-    /// partition gets a live replica that may lack acknowledged records. Those records are lost.
+    /// `broker`, or else the preferred replica if it is in sync. With `unclean`, a partition
+    /// without a leader can elect a live replica that is out of sync. Acknowledged records that
+    /// this replica lacks are lost.
     ///
     /// # Errors
-    /// `CONFLICT` if no such replica is alive; otherwise see [`CallError`].
+    /// `CONFLICT` if no eligible replica is alive; otherwise see [`CallError`].
     pub async fn elect(
         &self,
         name: &str,
@@ -562,10 +564,7 @@ impl Admin {
             .await
     }
 
-    /// Commits an offset for a group. This is the standard name of [`Admin::set_position`].
-    ///
-    /// # Errors
-    /// See [`Admin::set_position`].
+    /// Commits an offset for a group. This is an alias of [`Admin::set_position`].
     pub async fn commit_offset(&self, commit: &CommitRequest) -> Result<Committed, CallError> {
         self.set_position(commit).await
     }

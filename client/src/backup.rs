@@ -1,5 +1,5 @@
-//! Export and import of everything that a backup holds. Brokers before 0.3.0 respond with
-//! `ROUTE_NOT_FOUND`, and a cluster that is being upgraded with `UNSUPPORTED`.
+//! Export and import of everything that a backup holds. Brokers older than 0.3.0 reject these calls
+//! with `ROUTE_NOT_FOUND`. A cluster that is being upgraded rejects them with `UNSUPPORTED`.
 
 use crate::transport::{CallError, Request, Transport, segment};
 use bytes::Bytes;
@@ -13,7 +13,8 @@ use reqwest::Method;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The timeout of one attempt. It is longer than a broker waits for the leader.
+/// The timeout of one attempt. It exceeds the time for which a broker waits for the partition's
+/// leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Committed batches of a partition, as they are stored.
@@ -164,7 +165,8 @@ impl Backup {
 }
 
 impl crate::admin::Admin {
-    /// Records that a scheduled backup has succeeded now. Brokers export the time as a metric.
+    /// Records the current time as the time of the last successful scheduled backup. Brokers export
+    /// that time as a metric.
     ///
     /// # Errors
     /// See [`CallError`].

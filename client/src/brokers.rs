@@ -141,7 +141,8 @@ impl BrokerBook {
     }
 
     /// Returns the broker for the next request: the current broker, or else the next one that has
-    /// not failed recently. If all have, returns the broker whose penalty expires first.
+    /// not failed recently. If all brokers have failed recently, returns the one whose penalty (the
+    /// time for which it is skipped) expires first.
     pub fn pick(&mut self, now: Instant) -> &str {
         let count = self.entries.len();
         let usable = |entry: &Entry| entry.usable_from.is_none_or(|from| from <= now);

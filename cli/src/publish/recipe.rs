@@ -79,7 +79,8 @@ pub(super) struct Recipe {
     pub(super) content: Content,
     pub(super) key: Option<String>,
     pub(super) headers: BTreeMap<String, serde_json::Value>,
-    /// Not added to whole records, which are copied exactly.
+    /// The trace context to add to each record. It is not added with `Content::Record`, because
+    /// those records are copied exactly.
     pub(super) trace: Option<TraceContext>,
 }
 
@@ -124,8 +125,8 @@ impl Recipe {
     }
 }
 
-/// A record as `pubsub subscribe --format json` prints it. Its original offset and timestamp do not
-/// apply elsewhere, and are ignored.
+/// A record as `pubsub subscribe --format json` prints it. Its offset and timestamp are ignored,
+/// because the record gets new ones when it is published.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 struct Printed<'a> {
@@ -147,8 +148,8 @@ struct Printed<'a> {
 }
 
 impl Printed<'_> {
-    /// Returns a record with the original value from before it was printed, unless the printed
-    /// value has been edited.
+    /// Returns a record with the value as it was originally published, before it was reformatted
+    /// for printing. If the user has edited the printed value, the edited value is used instead.
     fn json_value(&self) -> Result<NewRecord, RecordError> {
         let printed = self.value.get();
         if let Some(original) = self
@@ -158,7 +159,8 @@ impl Printed<'_> {
         {
             return NewRecord::json_verbatim(original);
         }
-        // Printing adds escapes, which could make a text too large.
+        // Publish a text value as text. Its printed JSON form contains escapes, which could make
+        // the record too large.
         let is_text = self.kafka.as_ref().is_some_and(|form| form.text);
         match is_text.then(|| serde_json::from_str::<String>(printed)) {
             Some(Ok(text)) => Ok(NewRecord::text(&text)),
@@ -168,7 +170,8 @@ impl Printed<'_> {
 }
 
 fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord), Refusal> {
-    // Otherwise the parser would treat the elements of an array as the fields of one record.
+    // Reject arrays here, because the parser would treat the elements of an array as the fields of
+    // one record.
     if line.trim_start().starts_with('[') {
         let hint = Some("an array of records is accepted only if the array is the entire input");
         return Err(Refusal {

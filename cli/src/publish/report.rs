@@ -68,7 +68,7 @@ impl Report {
         }
     }
 
-    /// Counts one acknowledged record, in the order of lines.
+    /// Counts one acknowledged record. Must be called in the order of the input lines.
     pub(super) fn acked(&self, delivery: &Delivery, line: u64) {
         let mut counts = self.counts.borrow_mut();
         match &mut counts.behind {

@@ -1,5 +1,5 @@
-//! Restores one partition from a backup in the first format by publishing its records again, for
-//! brokers that cannot import. The offsets then start at 0.
+//! Restores one partition from a backup of format version 1 by publishing its records again. This
+//! is the fallback for brokers that cannot import records. The restored offsets start at 0.
 
 use crate::backup::{Origin, SavedLog, SavedTopic};
 use crate::exit::Failure;
@@ -108,7 +108,8 @@ impl<'a> Fill<'a> {
         Err(Failure::local(text).hint("the backup is corrupt: use another one"))
     }
 
-    /// Returns the last of the first `there` records, which the partition already holds.
+    /// Returns the record at offset `there - 1`. `there` is the number of records that the
+    /// partition already holds.
     async fn last_of(&self, there: Offset) -> Result<Option<Content>, Failure> {
         let Some(last) = there.checked_sub(1) else {
             return Ok(None);
@@ -157,7 +158,8 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// Leaves a gap up to the offset `place`, where compaction had removed records.
+    /// Appends a gap that ends before the offset `place`. The gap stands for records that
+    /// compaction had removed before the backup.
     async fn leave_out(&mut self, place: Offset) -> Result<(), Failure> {
         if place == self.next + u64::from(self.batch.count()) {
             return Ok(());

@@ -19,8 +19,8 @@ use std::time::Duration;
 const REQUEST_BYTES: usize = 1 << 20;
 /// The maximum number of consecutive attempts without progress.
 const ATTEMPTS_MAX: u32 = 5;
-/// How many times to wait, for `COMMIT_WAIT` each, until the last import of an earlier attempt is
-/// committed.
+/// The maximum number of waits, each of `COMMIT_WAIT`, for the records that an earlier attempt
+/// imported to be committed.
 const COMMIT_WAITS_MAX: u32 = 300;
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
 
@@ -83,8 +83,8 @@ impl Import<'_> {
                 .backup
                 .export(self.topic, self.log.partition, Offset::MAX)
                 .await?;
-            // After a completed restore, producers or a transaction marker may keep the log end
-            // ahead of the high watermark indefinitely.
+            // Wait only for the restored records. After a completed restore, producers or a
+            // transaction marker may keep the log end ahead of the high watermark indefinitely.
             let enough = state
                 .log_end
                 .min(*first_end.get_or_insert(state.log_end))
@@ -197,8 +197,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns the part of a batch that is within `wanted`. Only batches of the first format can
-    /// cross the bounds, and those batches are plain.
+    /// Returns the part of a batch that is within `wanted`. Only batches from a backup of format
+    /// version 1 can extend beyond that range, and those batches are in the plain format.
     fn within(&self, batch: Batch, wanted: Range<Offset>) -> Result<Option<Batch>, Failure> {
         let kept = batch.base_offset().max(wanted.start)..batch.end_offset().min(wanted.end);
         if kept.is_empty() || kept == (batch.base_offset()..batch.end_offset()) {

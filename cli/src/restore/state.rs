@@ -100,7 +100,7 @@ pub(super) async fn import_progress(
     Ok(())
 }
 
-/// Commits a group's offsets from a backup in the first format, unless the group is already further
+/// Commits a group's offsets from a backup of format version 1, unless the group is already further
 /// ahead.
 pub(super) async fn commit_offsets(
     admin: &Admin,
@@ -189,7 +189,8 @@ pub(super) async fn import_delayed(
     Ok(())
 }
 
-/// Creates the missing grants, and returns how many of the backup's grants the cluster then has.
+/// Creates the missing grants, and returns how many of the backup's grants now exist in the
+/// cluster.
 pub(super) async fn create_grants(
     admin: &Admin,
     origin: Origin<'_>,
@@ -226,9 +227,9 @@ pub(super) async fn create_grants(
     Ok(restored)
 }
 
-/// Creates the missing tenants, and returns how many of the backup's tenants the cluster then has.
-/// A tenant with an `unfinished` topic is left for the next run, because its quotas might otherwise
-/// reject that run's records.
+/// Creates the missing tenants, and returns how many of the backup's tenants now exist in the
+/// cluster. A tenant with an `unfinished` topic is left for the next run, because its quotas might
+/// otherwise reject that run's records.
 pub(super) async fn create_tenants(
     admin: &Admin,
     origin: Origin<'_>,

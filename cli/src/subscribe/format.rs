@@ -36,7 +36,8 @@ struct Exact<'a> {
     record: &'a ReadRecord,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka: Option<&'a KafkaForm>,
-    /// The JSON text of a value that is reformatted to fit on one line.
+    /// The original JSON text of the value. Set only if the value had to be reformatted to fit on
+    /// one line.
     #[serde(rename = "_value_text", skip_serializing_if = "Option::is_none")]
     value_text: Option<&'a str>,
 }

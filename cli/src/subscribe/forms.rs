@@ -1,5 +1,6 @@
 //! The Kafka form of records, which `--format json` prints so that `pubsub publish --records` can
-//! make exact copies. Polls return only the plain form, so it is read from the stored batches.
+//! make exact copies. Polls do not return the Kafka form, so this module reads it from the stored
+//! batches.
 
 use super::PAUSE;
 use crate::exit::Failure;
@@ -33,7 +34,7 @@ struct Page {
     span: Range<Offset>,
     /// The Kafka batches in `span`. Other batches are omitted.
     batches: Vec<Batch>,
-    /// The forms of the next records.
+    /// The Kafka forms of the upcoming records, decoded in advance.
     decoded: BTreeMap<Offset, KafkaForm>,
 }
 

@@ -22,10 +22,11 @@ const COMMIT_EVERY: Duration = Duration::from_millis(250);
 /// Stop waiting for the reader of a pipe once it has read nothing for this long. The reader may be
 /// waiting for this process to exit.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for the reader of a pipe after a signal. It is also the delay before a wait is
-/// reported.
+/// How long to wait for the reader of a pipe after a signal. Also how long the reader may stall
+/// before the user is informed that the command is waiting for it.
 const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest interval between checks of the pipe. No event reports that it is empty.
+/// The longest interval between checks of the pipe. The pipe must be polled, because no event
+/// reports that it has become empty.
 const PIPE_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// The state of one run, which reads, prints and commits records.
@@ -115,15 +116,16 @@ impl<'a> Session<'a> {
             let lag = batch.lag;
             self.tell(&batch);
             self.print(batch).await?;
-            // The next poll may give up partitions, and their offsets can only be committed before
-            // that.
+            // Wait for the reader now. The next poll may release partitions to other consumers, and
+            // after that their offsets can no longer be committed.
             self.await_reader().await;
             if self.is_unread() {
                 return Ok(());
             }
             // The caller makes the last commit and reports whether it succeeded.
             if self.left > 0 && (lag == 0 || self.committed_at.elapsed() >= COMMIT_EVERY) {
-                // A failure has already been reported, and the next commit covers these offsets.
+                // Ignore the result: `commit` has already reported any failure, and the next commit
+                // covers these offsets.
                 let _ = self.commit().await;
             }
         }
@@ -171,7 +173,8 @@ impl<'a> Session<'a> {
 
     async fn commit_if_due(&mut self) {
         if self.committed_at.elapsed() >= COMMIT_EVERY {
-            // A failure has already been reported, and the next commit covers these offsets.
+            // Ignore the result: `commit` has already reported any failure, and the next commit
+            // covers these offsets.
             let _ = self.commit().await;
         }
     }
@@ -219,7 +222,8 @@ impl<'a> Session<'a> {
         let mut ends = self.consumer.ends().await.map_err(failure_of)?;
         if let Some(offset) = offset {
             if !self.too_short(offset, &ends).is_empty() {
-                // The replica that responded may be lagging.
+                // The replica that responded may be lagging, so wait and fetch the end offsets
+                // again.
                 tokio::time::sleep(PAUSE).await;
                 ends = self.consumer.ends().await.map_err(failure_of)?;
             }
@@ -283,7 +287,8 @@ impl<'a> Session<'a> {
         !partitions.is_empty() && partitions.iter().all(read)
     }
 
-    /// Reports a poll's retries and, if requested, that it returned no records.
+    /// Reports that a poll was retried. With `--show-idle`, also reports a poll that returned no
+    /// records.
     fn tell(&self, batch: &Batch) {
         if batch.retries > 0 {
             self.warn(&format!(
@@ -334,8 +339,8 @@ impl<'a> Session<'a> {
         if records.is_empty() {
             return Ok(());
         }
-        // Look up the forms before adding anything to the sink, because a signal may cancel this
-        // wait.
+        // Look up the Kafka forms before adding anything to the sink, because a signal may cancel
+        // the lookup.
         let mut forms = vec![None; records.len()];
         if let Some(finder) = &mut self.forms {
             for (form, (_, record)) in forms.iter_mut().zip(&records) {
@@ -363,7 +368,8 @@ impl<'a> Session<'a> {
         self.left -= u64::try_from(records.len()).expect("a count fits 64 bits");
         match written {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                // Not every system reports a closed reader in any other way.
+                // Remember this error, because on some systems it is the only sign that the reader
+                // has closed the pipe.
                 self.reader_is_gone = true;
                 Ok(())
             }
@@ -419,8 +425,9 @@ impl<'a> Session<'a> {
     /// Commits the printed records, and reports failures.
     ///
     /// # Errors
-    /// Returns the first failure. After a rejection, the other partitions are still committed. If
-    /// no broker responds, they are skipped, because each would only time out too.
+    /// Returns the first failure. If the commit for one partition is rejected, the remaining
+    /// partitions are still committed. If no broker responds, the remaining partitions are skipped,
+    /// because their commits would time out too.
     async fn commit(&mut self) -> Result<(), ConsumeError> {
         self.collect();
         if !self.args.commits() {

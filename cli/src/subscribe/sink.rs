@@ -34,7 +34,8 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    /// Creates the sink. Delivery matters only to a consumer that `commits`.
+    /// Creates the sink. It tracks what has been read from a pipe only if `commits` is true, which
+    /// means that the consumer commits offsets.
     pub(super) fn new(commits: bool) -> Self {
         let is_pipe = fstat(std::io::stdout())
             .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);

@@ -163,8 +163,8 @@ impl Command {
             .env("PUBSUB_TIMESTAMP_MS", record.ts_ms.to_string())
             .env("PUBSUB_HEADERS", record.headers.get())
             .env("PUBSUB_ATTEMPT", attempt.to_string())
-            // These may be inherited, because this worker may itself be the command of another
-            // worker.
+            // Remove inherited values of these variables. They can be set if this worker was itself
+            // started by another `pubsub work`.
             .env_remove("PUBSUB_KEY")
             .env_remove("PUBSUB_KEY_ENCODING")
             .env_remove("TRACEPARENT")
@@ -209,14 +209,14 @@ impl Command {
             .and_then(|id| i32::try_from(id).ok())
             .and_then(Pid::from_raw);
         let signal = |signal: Signal| {
-            // The process may have just exited.
+            // Ignore errors, because the process may have just exited.
             let _ = group.map(|group| kill_process_group(group, signal));
         };
         let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
         let (mut cut, mut last_line) = (None, LastLine::default());
         let ended = {
             let fed = async {
-                // Commands need not read their input.
+                // Ignore write errors, because a command need not read its input.
                 if let Some(mut stdin) = stdin {
                     let _ = stdin.write_all(&input).await;
                 }
@@ -262,7 +262,7 @@ impl LastLine {
         let mut buffer = vec![0; 8_192];
         while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
             let said = &buffer[..count];
-            // The terminal may be closed.
+            // Ignore write errors, because the terminal may be closed.
             let _ = std::io::stderr().write_all(said);
             self.add(said);
         }

@@ -21,18 +21,19 @@ use std::time::{Duration, Instant, SystemTime};
 /// The default time limit of a request.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Shorter than the keep-alive timeouts of common servers: a request that races with the server's
-/// close would use up an attempt.
+/// How long an idle connection is kept. It is shorter than the keep-alive timeouts of common
+/// servers, because a request that is sent just as the server closes the connection would fail and
+/// use up an attempt.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The status decides the outcome. The body is read only for the reason and to reuse the
-/// connection, within these limits.
+/// The time and size limits for reading a response body. The status alone decides the outcome. The
+/// body is read only to include it in the failure reason, and so that the connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// While the endpoint is failing, a worker pauses for as long as the failure has lasted, within
 /// these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The longest pause that `Retry-After` can impose on other records.
+/// The longest time for which a `Retry-After` header can pause the processing of other records.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The options of `pubsub work` for HTTP endpoints.
@@ -57,7 +58,8 @@ pub(super) struct Endpoint {
     http: Client,
     secrets: Option<Secrets>,
     time_limit: Duration,
-    /// When the current series of failures that concern the whole endpoint began.
+    /// When the endpoint began to fail, if it is currently failing. Only failures of the whole
+    /// endpoint count, not those that are specific to one record.
     failing_since: Cell<Option<Instant>>,
 }
 
@@ -113,8 +115,8 @@ impl Endpoint {
             headers.extend(secrets.sign(&delivery_id, jiff::Timestamp::now().as_second(), &body));
         }
         let mut request = self.http.post(self.url.clone());
-        // Otherwise a request with an empty body has no `Content-Length`, which some servers
-        // reject.
+        // Set `Content-Length` explicitly. It would otherwise be omitted for an empty body, and
+        // some servers reject such requests.
         request = request.header("content-length", body.len());
         for (name, value) in headers {
             request = request.header(name, value);

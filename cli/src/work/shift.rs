@@ -106,8 +106,8 @@ impl<'a> Shift<'a> {
             ));
         }
         ended?;
-        // It is not an error if the output's reader exits after the last command, because it has
-        // missed nothing.
+        // Ignore a closed output if all `--max` records were processed. The program that read the
+        // output has then missed nothing.
         if let Some(broken) = self
             .broken
             .take()
@@ -133,7 +133,8 @@ impl<'a> Shift<'a> {
     /// at the next signal.
     async fn hurried(&self) {
         self.interrupted.notified().await;
-        // A timeout and a signal mean the same here.
+        // Ignore the result, because the commands are stopped both when the grace period ends and
+        // when a signal arrives.
         let _ = tokio::time::timeout(
             self.args.grace_period.unwrap_or(Duration::MAX),
             stop_signal(),

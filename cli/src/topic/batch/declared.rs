@@ -1,5 +1,5 @@
-//! Parses YAML or JSON files that declare topics as API request bodies, as this program's own
-//! output, or as Kubernetes manifests.
+//! Parses YAML or JSON files that declare topics. A file can contain API request bodies, the output
+//! of `pubsub topic list -o json`, or Kubernetes manifests.
 
 mod manifest;
 

@@ -26,7 +26,8 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 /// The content of a request.
 #[derive(Debug)]
 pub(super) struct Event {
-    /// Identifies the record in every attempt. It has no dot, as Standard Webhooks requires.
+    /// Identifies the record, and is the same in every attempt. Standard Webhooks requires that it
+    /// contain no dot.
     pub(super) delivery_id: String,
     pub(super) headers: Vec<(String, String)>,
     pub(super) body: Vec<u8>,
@@ -76,7 +77,8 @@ impl Event {
     }
 }
 
-/// The timestamp distinguishes the records of a topic that was deleted and recreated.
+/// Derives the delivery id from the record's topic, partition, offset and timestamp. The timestamp
+/// keeps ids unique if a topic is deleted and recreated.
 fn delivery_id(topic: &str, record: &ReadRecord) -> String {
     let hash = Sha256::digest(format!(
         "{topic}/{}/{}/{}",
@@ -114,7 +116,8 @@ fn own_event(record: &ReadRecord) -> (BTreeMap<String, String>, Option<String>) 
             ))
         })
         .collect();
-    // In HTTP, this attribute must be the Content-Type header and nothing else.
+    // The HTTP binding sends `datacontenttype` only as the Content-Type header, never as a `ce-`
+    // header.
     let attribute = attributes.remove("datacontenttype");
     let header = headers
         .iter()
@@ -136,8 +139,9 @@ fn is_event_format(media_type: &str) -> bool {
         .starts_with("application/cloudevents")
 }
 
-/// Adds defaults for the attributes that the record lacks. A complete event gets no optional
-/// attributes, because they would change it.
+/// Adds defaults for the CloudEvents attributes that the record lacks. If the record already has
+/// `id`, `source` and `type`, it is a complete event, and no optional attributes are added because
+/// they would change that event.
 fn attributes(
     mut own: BTreeMap<String, String>,
     topic: &str,
@@ -154,7 +158,8 @@ fn attributes(
         defaults.push(("type", DEFAULT_TYPE.to_owned()));
         let time = jiff::Timestamp::from_millisecond(record.ts_ms).ok();
         defaults.extend(time.map(|time| ("time", time.to_string())));
-        // Attributes are non-empty text without control characters.
+        // The key can be used as an attribute only if it is non-empty text without control
+        // characters.
         let is_text = |key: &String| {
             record.key_encoding.is_none() && !key.is_empty() && !key.contains(char::is_control)
         };
@@ -196,8 +201,9 @@ fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String,
     let body = match value(record) {
         // In Kafka, an event without data is a record without a value.
         _ if record.value.get() == "null" => Vec::new(),
-        // Brokers return text and JSON strings in the same way. With a JSON content type, a string
-        // keeps its quotes unless it is a serialized document.
+        // A consumer cannot distinguish a text value from a JSON string. If the content type is
+        // JSON, send the value as a quoted JSON string, unless its text is itself a JSON object or
+        // array.
         text if is_json && !is_document(&text) => record.value.get().as_bytes().to_vec(),
         bytes => bytes,
     };

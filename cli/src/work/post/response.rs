@@ -11,7 +11,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// A path segment of at least this length may be a token.
 const TOKEN_BYTES_MIN: usize = 12;
 
-/// The rows of the table in docs/guides/push.md.
+/// The class of an HTTP status code. Each variant is a row of the table in docs/guides/push.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     Accepted,

@@ -11,7 +11,7 @@ const VARIABLE: &str = "PUBSUB_WEBHOOK_SECRET";
 const OPTION: &str = "--webhook-secret-file";
 /// The sizes that the specification allows.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
-/// Each secret costs one pass over the body.
+/// The maximum number of secrets. It is limited because the body is hashed once for each secret.
 const SECRETS_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
