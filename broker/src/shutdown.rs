@@ -195,7 +195,8 @@ impl Tasks {
             tracing::warn!("leadership was not handed over in time");
         }
         self.listeners.cancel();
-        // Requests in flight still need the other tasks, so drain them first.
+        // Drain the requests in flight before stopping the other tasks, because the requests still
+        // need those tasks.
         if let Some(server) = self.server.take()
             && server.await.is_err()
         {
@@ -230,8 +231,8 @@ impl Tasks {
     }
 }
 
-/// Converts a panic into an error. If a task died while the rest of the broker kept responding, its
-/// partitions would be left without a leader.
+/// Converts a task's panic into an error, so that the process exits. If a task died while the rest
+/// of the broker kept responding, the broker's partitions would be left without a leader.
 async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     // The panic hook has already logged the location and the message.
     let panicked = |_| Err(anyhow::anyhow!("it panicked; the process must exit"));
@@ -241,9 +242,9 @@ async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
         .unwrap_or_else(panicked)
 }
 
-/// Starts a watchdog that exits the process if shutdown hangs. The process's supervisor may have
-/// allowed for a long wait before the signal, and would give a hung process all the rest of that
-/// time.
+/// Starts a watchdog that exits the process if shutdown hangs. The supervisor's grace period may
+/// include a long wait before the signal is sent. Without the watchdog, a hung process would keep
+/// running for all of the unused grace period.
 pub(crate) fn end_at_last() {
     let ending = std::thread::Builder::new()
         .name("pubsub-end".to_owned())

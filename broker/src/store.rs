@@ -104,8 +104,8 @@ pub struct StoreConfig {
     /// The number of free bytes below which [`Store::storage_full`] is true. If `None`, the
     /// threshold is 5 % of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
-    /// Shrinks `pubsub.sqlite`, and rewrites every segment that holds deleted records in the
-    /// background.
+    /// Whether to shrink `pubsub.sqlite`, and to rewrite in the background every segment that holds
+    /// deleted records.
     pub vacuum: bool,
 }
 
@@ -154,7 +154,8 @@ pub struct StoreStats {
 pub struct Store {
     threads: Threads,
     readers: Readers,
-    /// Limits background reads, so that one reader stays available for other reads.
+    /// Limits concurrent background reads, so that one reader always stays available for foreground
+    /// reads.
     background: Arc<Semaphore>,
     shared: Arc<Shared>,
     space: Arc<Space>,
@@ -208,8 +209,8 @@ impl Store {
             .map_err(|_| StoreError::Closed)
     }
 
-    /// Saves the replica rows that lag behind their batches, so that readers of the file see
-    /// current values.
+    /// Updates the replicas' rows in the table `part` that do not yet reflect their newest batches,
+    /// so that readers of the file see current values.
     pub(crate) async fn save_parts(&self) {
         // Errors are ignored: a closed store has already saved the rows.
         let (done, saved) = oneshot::channel();
@@ -218,7 +219,7 @@ impl Store {
     }
 
     /// Stores topic names for the human-readable SQL views. The update is queued like a write, but
-    /// not acknowledged. Names that are already stored cost nothing.
+    /// not acknowledged. Names that are already stored cause no write.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -301,8 +302,8 @@ impl Store {
         quarantine::count(&self.shared.segments.paths)
     }
 
-    /// Waits for a permit to read for background work, which may issue far more reads than
-    /// consumers do.
+    /// Waits for a permit for one background read. Background work is limited because it may issue
+    /// far more reads than consumers do.
     pub(crate) async fn background_turn(&self) -> SemaphorePermit<'_> {
         self.background
             .acquire()
@@ -326,8 +327,8 @@ impl Store {
             .await
     }
 
-    /// Reads between two commits on the write connection, which tracks the digests of each
-    /// replica's rows.
+    /// Runs a read on the write connection, between two commits. Only that connection tracks the
+    /// digests that verify each replica's rows.
     async fn read_tracked<T: Send + 'static>(
         &self,
         read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
@@ -482,7 +483,8 @@ impl Store {
         self.space.is_backlogged.load(Ordering::Relaxed)
     }
 
-    /// Returns whether group state may still be written, even if [`Store::storage_full`].
+    /// Returns whether there is enough disk space left to write group state, which is allowed even
+    /// while [`Store::storage_full`] is true.
     pub(crate) fn has_reserve(&self) -> bool {
         self.space.has_reserve()
     }

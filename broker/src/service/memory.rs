@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 /// Interval between checks for stalled connections while readers are waiting for memory.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
-/// Maximum number of concurrent copies of dead letters and delayed records, for topics that allow
-/// large records. A copy needs several times the size of its records in memory.
+/// Maximum number of concurrent operations that copy dead letters or delayed records of topics that
+/// allow large records. Each operation needs several times the size of its records in memory.
 const LARGE_COPIES_MAX: usize = 4;
 
 /// The memory budget. Clones share the same budget.
@@ -273,9 +273,10 @@ impl Lease {
         if self.0.is_none() {
             return response.into();
         }
-        // Do not shrink a buffer that grew by doubling: glibc reuses only blocks up to the size
-        // that it has seen freed, and would map new pages for every response. However, the buffer
-        // must not exceed the memory reserved for a large record.
+        // Keep the spare capacity of a buffer that grew by doubling. glibc reuses blocks only up to
+        // the largest size that has been freed, so shrinking would make it map new pages for every
+        // response. Shrink only if the spare capacity is excessive, or if the buffer exceeds the
+        // memory reserved for a large record.
         let spare = response.capacity() - response.len();
         if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();

@@ -404,7 +404,8 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
             continue;
         };
         let entry = image.partition(*at);
-        // An ISR at its minimum size keeps a member that is down, and writes wait for that member.
+        // Count only the ISR members that are alive. An ISR at its minimum size does not remove a
+        // member that is down, and writes then wait for that member.
         let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
         let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
         let led = in_sync.filter(|_| view.role == Role::Leader);
@@ -445,8 +446,9 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     }
 }
 
-/// Sets the metrics of the partitions led by this broker in which an open transaction blocks
-/// readers, largest last stable offset lag first.
+/// Sets the last stable offset metrics for partitions that this broker leads and in which an open
+/// transaction blocks readers. If there are too many, those with the largest last stable offset lag
+/// are reported.
 fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
     let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();

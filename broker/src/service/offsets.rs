@@ -332,8 +332,9 @@ impl Service {
         view: &LeaderView,
         epoch: LeaderEpoch,
     ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
-        // A new leader's high watermark may be below what its predecessor delivered, which would
-        // look like a truncation.
+        // Use `acked_end` instead of the high watermark. A new leader's high watermark may be below
+        // offsets that the previous leader already delivered, and a client would mistake that for a
+        // truncation.
         let PartitionEnds {
             leader_epoch,
             log_start,

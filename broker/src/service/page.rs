@@ -27,7 +27,8 @@ const CACHED_FOR: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     pub(crate) partition: u32,
-    /// The requested offset, or a later one if there are no records for this reader before it.
+    /// The offset at which the page starts. It is the requested offset, or a later one if the
+    /// offsets in between hold no records for this reader.
     pub(crate) from: Offset,
     /// Whole batches; the first and last may have to be trimmed. An exact read returns them as
     /// stored, in which case their records cannot be iterated.
@@ -210,8 +211,9 @@ impl Indexed {
         Some(self.batches[index].record_at(start))
     }
 
-    /// Returns a copy of `empty` filled with the cached batch that contains its first record, if
-    /// this page has that batch and is still valid.
+    /// Takes a page without batches, `empty`, and returns a copy that holds the cached batch
+    /// containing offset `empty.from`. Returns `None` if this cached page has no such batch or is
+    /// no longer valid.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
         let is_valid =
             self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
@@ -293,7 +295,8 @@ impl Pages {
         if last.count() == 1 || last.bytes().len() < CACHED_BATCH_BYTES_MIN {
             return;
         }
-        // A batch from another broker shares its allocation with the whole response.
+        // Copy the batch. A batch from another broker shares its allocation with the whole
+        // response, which the cache would otherwise keep in memory.
         let Ok(copy) = Batch::decode(Bytes::copy_from_slice(last.bytes())) else {
             return;
         };

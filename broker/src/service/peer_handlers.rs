@@ -131,7 +131,8 @@ impl Service {
     }
 
     async fn serve_fetch(&self, fetch: Fetch) -> ServiceResult<Vec<u8>> {
-        // The link accounts for the response's memory as soon as the response is returned.
+        // The lease can end with this function, because the link counts the response against the
+        // memory budget as soon as the response is returned.
         let (_lease, bytes_max) = match fetch.bytes_max {
             0 => Default::default(),
             wanted => {

@@ -126,7 +126,8 @@ impl Poll<'_> {
         let deadline = Instant::now() + self.wanted.timeout;
         let group = matches!(self.wanted.who.reader, Reader::Group(_));
         loop {
-            // A standby reads nothing, but must not stay in a group that it may no longer use.
+            // Authorize in every iteration. A standby reads nothing, but it must still leave the
+            // group once its grant is revoked.
             self.reading
                 .cx
                 .may_consume(self.topic.name.as_str(), self.reading.group)?;
@@ -140,7 +141,8 @@ impl Poll<'_> {
                 }
                 found => found?,
             };
-            // A wait that outlasts the session would cost the reader its partitions.
+            // Stop waiting in time to renew the group session. If the session expired, the reader
+            // would lose its partitions.
             let renew = Instant::now() + Duration::from_millis(GROUP_SESSION_MS / 3);
             let mut until = if group { deadline.min(renew) } else { deadline };
             if cursors.is_empty() {
@@ -183,8 +185,8 @@ impl Poll<'_> {
             // An anonymous reader has no committed offsets to look up.
             None
         } else if given {
-            // The reader gave an offset, so its committed offset is only reported. The read works
-            // without a coordinator.
+            // The reader gave a start offset, so its committed offset is needed only for the
+            // response. The read therefore continues even if the coordinator is unavailable.
             let until = Instant::now() + POSITION_WAIT;
             let ask = |join| {
                 self.service

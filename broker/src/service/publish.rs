@@ -20,19 +20,21 @@ use pubsub_core::wire::link::AppendRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a publish waits for enough replicas to return before it is rejected.
+/// How long a publish waits for the partition to have enough in-sync replicas again before the
+/// publish is rejected.
 const REPLICAS_WAIT: Duration = Duration::from_millis(2_000);
 
-/// How long a publish waits for a leader with a full disk to be replaced. Clients do not retry that
-/// error.
+/// How long a publish waits for a leader with a full disk to be replaced. The broker waits because
+/// clients do not retry after a full-disk error.
 const FULL_LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a forwarded publish waits for an image that names the leader. The forwarding broker
-/// retries on its own, and soon stops waiting for a leader that was replaced.
+/// How long a forwarded publish waits for an image that names this broker as the leader. The wait
+/// is short because the forwarding broker retries on its own, and soon stops waiting for a leader
+/// that was replaced.
 const FORWARDED_WAIT: Duration = Duration::from_millis(150);
 
-/// Batches of at least this size are compressed before they are sent to the leader, where a single
-/// task writes all partitions.
+/// Batches of at least this size, in bytes, are compressed before they are sent to the leader. This
+/// takes load off the leader's single task that writes all partitions.
 const COMPRESSED_HERE_BYTES: usize = 64 << 10;
 
 /// Pause between two attempts if no newer image arrives.
@@ -41,8 +43,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long to wait for a replaced leader to respond to requests in flight.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
 
-/// Additional wait for a replaced leader that is still alive. After a planned handover it always
-/// responds, however busy it is.
+/// Additional wait for a replaced leader that is still alive. After a planned handover, the old
+/// leader always responds eventually, even if it is busy.
 const HANDED_OVER_GRACE: Duration = Duration::from_secs(3);
 
 /// An append that waits for its acknowledgement.
@@ -204,7 +206,8 @@ impl Append<'_> {
         batch: &Batch,
     ) -> ServiceResult<Appended> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        // The leader times out slightly earlier, so that its more precise error still arrives.
+        // Give the leader a slightly shorter timeout than this broker's, so that the leader's more
+        // precise error arrives in time.
         let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
         let timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
         let Self {
@@ -258,8 +261,8 @@ impl Append<'_> {
     }
 }
 
-/// Returns whether the leader detects the batch as a duplicate if it is resent `after` the first
-/// attempt.
+/// Returns whether the leader would detect the batch as a duplicate if it were resent when the time
+/// `after` has passed since the first attempt.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
     let window = batch
         .receipts()
@@ -341,8 +344,8 @@ fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
     }
 }
 
-/// Single attempts, for clients that retry on their own. These clients get the leader's error
-/// unchanged.
+/// Appends that make a single attempt, for clients that retry on their own. These clients get the
+/// leader's error unchanged.
 impl Service {
     /// Appends to a partition that this broker leads. Returns once the records are queued behind
     /// earlier appends; the returned future waits for the acknowledgement.

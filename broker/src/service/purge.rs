@@ -20,8 +20,8 @@ use tokio::time::Instant;
 const ACTION: &str = "topic.purge";
 /// Partitions of one topic that are purged concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
-/// Extra time for a leader's response after the deadline, and the timeout for a broker to drop its
-/// cache.
+/// How long to wait for a leader's response beyond the deadline. Also the timeout for a broker to
+/// drop its cached pages.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 
 impl Service {
@@ -75,7 +75,8 @@ impl Service {
                 check_owner(&*self.image().await?, &topic.name, uid)
                     .map_err(|refused| refusal(&refused))?;
             }
-            // As for other changes under `/admin`, an upgrade is a temporary condition.
+            // Report an upgrade in progress as a temporary condition (503), as the other changes
+            // under `/admin` do.
             self.allow_purge()
                 .await
                 .map_err(|error| unavailable(error.0.detail.to_string()))?;
@@ -240,8 +241,9 @@ impl Service {
             acked_end,
             ..
         } = led.ok_or_else(|| no_leader(partition))?;
-        // The high watermark of a replaced leader, and initially that of a new leader, can be below
-        // the acknowledged records.
+        // Confirm that this broker is still the leader, then wait for its high watermark to cover
+        // the acknowledged records. The high watermark can lag behind them on a leader that was
+        // replaced, and briefly on a new leader.
         let timeout = deadline.saturating_duration_since(Instant::now());
         if !self
             .broker
@@ -301,8 +303,8 @@ impl Service {
         Some(found.ok()?.ok()?.clone()).filter(leads)
     }
 
-    /// Instructs brokers without a replica to drop their cached pages. They do not learn the new
-    /// log start, and would otherwise deliver deleted jobs.
+    /// Instructs the brokers that have no replica of the partition to drop their cached pages of
+    /// it. These brokers do not learn the new log start, and would otherwise deliver deleted jobs.
     async fn drop_cached(&self, partition: TopicPartition) {
         let Some(image) = self.broker.image() else {
             return;

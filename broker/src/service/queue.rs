@@ -84,7 +84,8 @@ pub(crate) async fn take(
             .min(POLL_WAIT_MS_MAX),
     );
     let deadline = Instant::now() + wait;
-    // Acknowledgements must not wait for the read rate, or their records would be redelivered.
+    // If the read rate quota is exceeded, apply the acknowledgements and return without jobs. If
+    // the acknowledgements waited for the quota, their records would be redelivered.
     if verdicts.count() > 0
         && service
             .throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read)

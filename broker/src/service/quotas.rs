@@ -21,11 +21,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum `Retry-After` of a read, in milliseconds. A group member that honours it must not lose
-/// its session.
+/// Maximum `Retry-After` of a read, in milliseconds. It is short enough that a group member does
+/// not lose its session while it waits.
 const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
-/// A response is limited to the read quota per second divided by this number, so that it causes
-/// only a short wait.
+/// The size limit of a response is the read quota per second divided by this number, so that one
+/// response throttles the next read only briefly.
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
@@ -102,8 +102,9 @@ impl Accounts<'_> {
     }
 
     fn check_storage(&self, cx: &Context, topic: &str) -> Result<(), Exceeded> {
-        // The system is exempt: due delayed records, dead letters and markers were admitted
-        // earlier, and must not get stuck.
+        // The system principal is exempt. It writes due delayed records, dead letters and
+        // transaction markers, which result from writes that were already admitted and must not get
+        // stuck.
         let tenant = self
             .image
             .tenant_of(topic)

@@ -50,7 +50,8 @@ impl Service {
     /// out.
     pub(crate) async fn partition_sizes(&self, image: &Image) -> Sizes {
         let others = image.brokers.iter().filter(|(id, entry)| {
-            // An older broker would close the link.
+            // Skip brokers of an older release, which would close the link on receiving this
+            // request.
             **id != self.id && image.is_alive(**id) && entry.versions.1 >= BALANCE_LEVEL
         });
         let request = Request::ReplicaSizes;

@@ -78,8 +78,8 @@ impl Service {
         ))
     }
 
-    /// Also checks the broker id, because a different broker than the intended one may respond at
-    /// the same address.
+    /// Checks that the caller is an administrator and that this broker is `broker`. The id is
+    /// checked because a different broker may respond at the intended broker's address.
     fn authorize_recovery(&self, cx: &Context, broker: BrokerId) -> ServiceResult<()> {
         cx.may_administer()?;
         if broker == self.id {

@@ -84,8 +84,8 @@ async fn run(
         topic,
         dead_letters,
     };
-    // A replica that lags, as after a failover, must not make a redrive end before the newest dead
-    // letters.
+    // Get the acknowledged end offsets first. Otherwise a lagging replica, for example after a
+    // failover, could make the redrive stop before the newest dead letters.
     let acknowledged = if after.is_none() {
         source.acknowledged_ends().await?
     } else {
@@ -96,8 +96,8 @@ async fn run(
         Some(position) if position.ends.is_empty() => return Err(cursor::invalid("body")),
         Some(position) => position,
         None => {
-            // Fix the end offsets now. Otherwise the same command would redrive jobs that fail
-            // again, and might never finish.
+            // Freeze the end offsets now. Otherwise jobs that fail again during this redrive would
+            // be redriven again, and the redrive might never finish.
             let ends: Vec<Offset> = bounds.iter().map(|bounds| bounds.end).collect();
             totals.skipped = beyond(selection.as_ref(), &ends);
             Position {
@@ -182,8 +182,8 @@ struct Redrive<'a> {
     source: Source<'a>,
     /// The offsets that each partition retains.
     bounds: Vec<Range<Offset>>,
-    /// The offsets marked as redriven at the start of the request. The coordinator knows which ones
-    /// other requests have redriven since.
+    /// The offsets that were marked as redriven when the request started. Only the coordinator
+    /// knows which offsets other requests have redriven since.
     marks: BTreeMap<u32, Marks>,
     selection: Option<Selection>,
     position: Position,
@@ -200,8 +200,9 @@ impl Redrive<'_> {
             .copied()
         {
             let partition = self.position.partition;
-            // The position must never stop inside a marked range, because only the total number of
-            // dead letters in a range is known.
+            // Skip ranges that are marked as redriven before checking the budget. The returned
+            // position must not be inside such a range, because only the whole range has a count of
+            // its dead letters.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
                 (self.position.partition, self.position.offset) = (partition + 1, 0);
@@ -228,8 +229,8 @@ impl Redrive<'_> {
         Ok(self.totals)
     }
 
-    /// Counts dead letters that turn out to be already redriven, minus those that this redrive
-    /// counted in advance.
+    /// Adds `found` dead letters to the count of those already redriven. Excludes the ones that
+    /// this redrive has already counted as redriven before its position reached them.
     fn count_passed(&mut self, found: u64) {
         let counted = found.min(self.position.counted_ahead);
         self.position.counted_ahead -= counted;
@@ -367,8 +368,8 @@ impl Redrive<'_> {
             let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
-        // The request that closes an intent counts its dead letters, so the counts of concurrent
-        // redrives add up to the correct total.
+        // Only the request that closes an intent counts that intent's dead letters as redriven. The
+        // counts of concurrent redrives therefore add up to the correct total.
         let deadline = coordinator_deadline();
         loop {
             cx.may_publish(topic.name.as_str())?;

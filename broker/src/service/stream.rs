@@ -26,8 +26,8 @@ use tokio::time::Instant;
 
 /// Interval between control events, which report the client's offsets to it.
 const CONTROL_EVERY: Duration = Duration::from_millis(5_000);
-/// The shorter interval that applies while delivered records need a later event to count as
-/// acknowledged.
+/// Replaces `CONTROL_EVERY` while there are delivered records that count as acknowledged only once
+/// the client accepts another event.
 const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
 /// Interval at which the membership is renewed and new partitions are detected.
@@ -80,7 +80,8 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Joins, and resolves the start offsets. Returns the stream and the partitions that it gained.
+    /// Opens a stream: joins the reader's group, if any, and resolves the start offsets. Returns
+    /// the stream and the partitions assigned to it.
     ///
     /// # Errors
     /// 401 or 403; 422 for an offset far past the end; 409, 404 or 503: see [`Self::ask`].
@@ -115,8 +116,9 @@ impl Follower {
             .map(|id| id.places_in(topic.id, topic.partitions()))
             .unwrap_or_default();
         resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
-        // A reader of all partitions has received an event id that covers every partition that
-        // existed at the time.
+        // If a reader without a group reads all partitions, its last event id lists every partition
+        // that existed at the time. The highest partition in the id therefore gives the partition
+        // count at that time.
         let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
         let known = resumed
             .last_key_value()
@@ -210,8 +212,8 @@ impl Follower {
         Ok(Some(Event::Records(filled)))
     }
 
-    /// Ends a stream that would otherwise stay silent and report no lag, because this broker is cut
-    /// off.
+    /// Fails if this broker is cut off, which ends the stream. The stream would otherwise deliver
+    /// nothing and report no lag.
     fn require_contact(&self) -> ServiceResult<()> {
         let placed = self
             .stream
@@ -366,8 +368,8 @@ impl Follower {
     }
 }
 
-/// Returns whether an error is transient, so that the stream continues: a partition gets a new
-/// leader, a broker returns, or memory is freed.
+/// Returns whether an error is transient, so that the stream can continue. Such errors end when a
+/// partition gets a new leader, a broker comes back, or memory is freed.
 fn passes(error: &ServiceError) -> bool {
     [
         ErrorCode::Unavailable,

@@ -24,7 +24,8 @@ impl Context {
         }
     }
 
-    /// Returns the id for a delayed publish, which other tenants can list but not use.
+    /// Tags the id of a delayed publish with the caller's tenant. Other tenants can list the tagged
+    /// id, but cannot use it.
     pub(crate) fn own_publish(&self, id: Uuid) -> Uuid {
         self.principal
             .tenant()
@@ -110,7 +111,8 @@ impl Context {
             .is_none_or(|tenant| self.principal.is_member(tenant) || self.principal.monitors())
     }
 
-    /// Scopes offsets for import by the caller. A member imports only for its own tenant.
+    /// Prepares offsets for import by the caller. A member of a tenant can import offsets only for
+    /// that tenant.
     ///
     /// # Errors
     /// 403 for the offsets of another tenant, unless the caller manages all topics.

@@ -9,7 +9,8 @@ use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
 use pubsub_core::wire::tenants::{Members, Tenant, TenantDescription};
 
 impl Service {
-    /// Returns the tenants of which the caller is a member, or all if it may monitor.
+    /// Returns the tenants of which the caller is a member, or all tenants if the caller may
+    /// monitor the cluster.
     ///
     /// # Errors
     /// 401 or 503.
@@ -49,7 +50,7 @@ impl Service {
 
     fn describe_tenant(&self, cx: &Context, name: &str, tenant: &Tenant) -> TenantDescription {
         let mut tenant = tenant.clone();
-        // As with grants, only administrators may see who has access.
+        // Only administrators may see a tenant's members, just as only they may see grants.
         if !cx.principal.holds(Action::Manage, What::Cluster) {
             tenant.members = Members::default();
         }

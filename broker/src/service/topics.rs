@@ -252,8 +252,9 @@ impl Service {
     }
 }
 
-/// Lookups in this broker's own image, for clients that refresh their metadata and retry. They
-/// check the grant first, so that a caller cannot discover which other topics exist.
+/// Topic lookups that use only this broker's image, for clients that refresh their metadata and
+/// retry. Each lookup checks the grant first, so that a caller cannot discover whether a topic
+/// exists without a grant for it.
 impl Service {
     pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         cx.may_consume(name, None)
@@ -274,8 +275,9 @@ impl Service {
             .and_then(|()| self.known_topic(name))
     }
 
-    /// Ids cannot be guessed, so it is safe to reveal whether one exists. An authorization error
-    /// must not be shown to the caller, because it contains the topic's name.
+    /// Looks up a topic by id. Ids cannot be guessed, so it is safe to reveal whether one exists.
+    /// An authorization error must not be shown to the client, because it contains the topic's
+    /// name.
     pub(crate) fn topic_to_describe_by_id(
         &self,
         cx: &Context,

@@ -35,15 +35,16 @@ pub(crate) struct Transactor<'a> {
     /// Whether the request uses version 2 of the protocol, in which a write implicitly adds its
     /// partition to the transaction, and ending a transaction bumps the epoch.
     pub(crate) is_version_2: bool,
-    /// Whether the request may be forwarded to another broker. This is enabled only for clients
-    /// that connect through a single address. A broker that resumes after a pause could forward a
-    /// request that the client has long since retried elsewhere, and that request would affect the
-    /// next transaction.
+    /// Whether the request may be forwarded to another broker. Forwarding is risky: a broker that
+    /// resumes after a pause could forward a request that the client has long since retried
+    /// elsewhere, and that request would affect the next transaction. It is therefore enabled only
+    /// for clients that connect through a single address.
     pub(crate) forward: bool,
 }
 
-/// Partitions that a producer may write to. Where a transaction number is present, a batch needs it
-/// to open its transaction in that partition.
+/// The partitions that a producer may write to. If the transaction is not known to be open in a
+/// partition yet, the value is the transaction number, which a batch needs in order to open the
+/// transaction there.
 pub(crate) type Verified = BTreeMap<TopicPartition, Option<TransactionNumber>>;
 
 /// The pair of transactional id and producer id that a coordinator last confirmed for a connection.
@@ -250,8 +251,8 @@ impl Service {
         Ok(self.transact(id, operation, forward).await?)
     }
 
-    /// During an upgrade this fails as if the coordinator were unavailable, so that clients retry
-    /// until the upgrade is complete.
+    /// Sends an operation to the coordinator of a transactional id. During an upgrade, it fails as
+    /// if the coordinator were unavailable, so that clients retry until the upgrade is complete.
     async fn transact(
         &self,
         id: TransactionalId,

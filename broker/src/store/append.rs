@@ -71,9 +71,9 @@ impl Appender {
         Ok(())
     }
 
-    /// Returns whether another topic can have its own segment, and closes one for it if necessary.
-    /// A segment that is both small and in use is never closed, because with many busy topics each
-    /// append would then create a file.
+    /// Returns whether one more topic can have its own segment. Closes another topic's segment if
+    /// that is necessary. A segment that is both small and in use is never closed, because with
+    /// many busy topics each append would then create a file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
         if self.open.keys().flatten().count() < OWNERS_MAX {
             return true;
@@ -88,7 +88,8 @@ impl Appender {
         oldest.is_some_and(|owner| self.open.remove(&owner).is_some())
     }
 
-    /// Appends and syncs runs of prepared topics. `names` is a connection to `pubsub.sqlite`.
+    /// Appends `runs` to segments and syncs them. `prepare` must have been called for their topics.
+    /// `names` is a connection to `pubsub.sqlite`.
     ///
     /// # Errors
     /// An SQLite error. The segment is then closed, so that a retry uses a new one.

@@ -1,8 +1,8 @@
 //! The catalog in `pubsub.sqlite`, which maps the offsets of each replica to rows of segments.
 //!
 //! A segment is registered before its file is created, and unregistered after the file is deleted.
-//! So a file that the catalog does not know is never a leftover: it shows that the catalog is an
-//! older copy.
+//! A crash therefore never leaves an unregistered segment file. If such a file exists, the catalog
+//! must be an outdated copy.
 
 use super::digest::verify_row;
 use super::error::corrupt;
@@ -26,7 +26,7 @@ pub(super) struct Extent {
     pub(super) segment: i64,
     pub(super) first_row: i64,
     pub(super) bytes: u64,
-    /// Bounds of the brokers' timestamps.
+    /// Lower and upper bounds of the timestamps that brokers assigned to the batches.
     pub(super) min_ts: i64,
     pub(super) max_ts: i64,
     /// An upper bound of the producers' timestamps.

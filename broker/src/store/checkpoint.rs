@@ -16,9 +16,9 @@ const READERS_WAIT: Duration = Duration::from_millis(100);
 /// How long all other operations wait for other programs' locks.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
-/// Bytes of new records that trigger an early checkpoint, before the log is long. All publishers
-/// wait while a checkpoint writes, so one busy topic would otherwise raise the tail latency of the
-/// others.
+/// Bytes of new records that trigger an early checkpoint, before the log reaches `move_at` pages.
+/// This keeps each checkpoint short. All publishers wait while a checkpoint writes, so one busy
+/// topic would otherwise raise the tail latency of the other topics.
 const EARLY_BYTES: u64 = 256 << 10;
 /// Minimum time between a checkpoint and the next early one. It bounds the cost of their syncs.
 const EARLY_PAUSE: Duration = Duration::from_millis(200);
@@ -26,11 +26,11 @@ const EARLY_PAUSE: Duration = Duration::from_millis(200);
 /// Keeps the write-ahead log of one file short.
 #[derive(Debug)]
 pub(super) struct LogKeeper {
-    /// Log size in pages from which each commit is followed by a checkpoint, as far as readers
-    /// allow.
+    /// Once the log has this many pages, each commit is followed by a checkpoint that does not wait
+    /// for readers.
     move_at: i64,
-    /// Log size in pages from which a checkpoint waits for readers. SQLite restarts a log only when
-    /// no reader is using it, which may never happen if readers overlap.
+    /// Once the log has this many pages, a checkpoint waits for readers. SQLite restarts a log only
+    /// when no reader is using it, which may never happen if readers overlap.
     reset_at: i64,
     /// A higher threshold that replaces `reset_at` while a long-running reader blocks the restart.
     waits_until: i64,
@@ -52,8 +52,8 @@ impl LogKeeper {
         }
     }
 
-    /// The thresholds for `meta.sqlite`. The file grows early, while there is disk space, so that
-    /// its log can still be restarted on a full disk.
+    /// The thresholds for `meta.sqlite`. They are low, so that the file grows early, while there is
+    /// still disk space. Its log can then be restarted even on a full disk.
     pub(super) const fn of_promises() -> Self {
         Self {
             move_at: 100,

@@ -31,7 +31,7 @@ pub(super) struct Committer {
     pub(super) head: Head,
     /// No batch in the head or the catalog belongs to a replica with this number or a higher one.
     next_part: i64,
-    /// Head rows that no longer belong to any log.
+    /// Rows in the head that no longer belong to any replica's log.
     pub(super) dead: Vec<DeadRow>,
     /// Replicas whose stored row may be out of date.
     pub(super) unsaved: BTreeSet<TopicPartition>,
@@ -170,8 +170,8 @@ impl Committer {
         }
     }
 
-    /// Keeps the write-ahead log short. Must be called after each transaction, once no caller is
-    /// waiting for its outcome.
+    /// Keeps the write-ahead log short. Must be called after each transaction, but only after the
+    /// transaction's outcome has been reported to its callers.
     pub(super) fn after_commit(&mut self) -> Result<(), StoreError> {
         self.keeper.after_commit(&self.connection)?;
         self.commits += 1;

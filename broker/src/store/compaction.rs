@@ -23,7 +23,8 @@ pub(crate) struct Clean {
 pub(crate) struct Settling {
     /// The tombstones are below this offset.
     pub(crate) end: Offset,
-    /// The time since which their keys have had no older records, in milliseconds since 1970.
+    /// When the last older records with the tombstones' keys were removed, in milliseconds
+    /// since 1970.
     pub(crate) since_ms: i64,
 }
 

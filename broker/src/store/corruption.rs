@@ -42,8 +42,8 @@ impl Corruption {
         self.found.notified().await;
     }
 
-    /// Records the corruption that an error indicates, if any. A plain SQLite error must come from
-    /// `pubsub.sqlite`.
+    /// Records the corruption that an error indicates, if any. A `StoreError::Sqlite` is attributed
+    /// to `pubsub.sqlite`, so do not pass one that came from another file.
     pub(super) fn note(&self, error: &StoreError) {
         match error {
             StoreError::Corrupt {

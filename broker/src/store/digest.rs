@@ -1,13 +1,13 @@
-//! Checksums of rows, and the digest of a whole file. SQLite has neither.
+//! Checksums of rows, and the digest of a whole file. SQLite provides neither.
 //!
 //! A file's *digest* is the XOR of the hashes of its rows, and each commit stores it. It reveals a
-//! changed, missing or outdated row, but only to a reader of all rows. So rows that a running
-//! broker reads one at a time also have a *checksum*, and those that it reads for one replica are
-//! compared with a digest in memory.
+//! changed, missing or outdated row, but verifying it requires reading all rows. Therefore, rows
+//! that a running broker reads individually also have a *checksum*. Rows that it reads per replica
+//! are compared with a per-replica digest in memory.
 //!
-//! Temporary triggers keep the digest up to date, so no statement can forget to. They remove the
-//! hash of the row that they find, so overwriting or deleting a corrupt row does not hide the
-//! corruption.
+//! Temporary triggers update the digest, so no statement can omit the update. A trigger removes the
+//! hash of the row as it is actually stored, so overwriting or deleting a corrupt row does not hide
+//! the corruption.
 
 use super::error::corrupt;
 use rusqlite::functions::{Context, FunctionFlags};
@@ -44,7 +44,8 @@ fn mix_bytes(state: u64, bytes: &[u8]) -> u64 {
         })
 }
 
-/// Every step is reversible, so a change within one word always changes the hash.
+/// Mixes one word into the hash state. Every step is reversible, so a change within one word always
+/// changes the hash.
 fn mix(state: u64, word: u64) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let state = (state ^ word).wrapping_mul(ODD);
@@ -57,8 +58,8 @@ fn checksum<'a>(values: impl IntoIterator<Item = ValueRef<'a>>) -> i64 {
     hash(values) >> 32
 }
 
-/// Defines the SQL functions `checksum(values…)`, and `toggle(digest, values…)`, which adds or
-/// removes a row.
+/// Defines two SQL functions: `checksum(values…)`, and `toggle(digest, values…)`, which adds a
+/// row's hash to a digest or removes it.
 pub(super) fn define_functions(sql: &Connection) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     sql.create_scalar_function("checksum", -1, flags, |call: &mut Context<'_>| {
@@ -115,7 +116,8 @@ pub(super) fn verify(computed: i64, stored: i64) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Verifies what reading all rows does not: search keys, indexes and the list of free pages.
+/// Runs SQLite's integrity check. It covers the structures that reading all rows does not verify:
+/// search keys, indexes and the list of free pages.
 pub(super) fn verify_pages(sql: &Connection) -> rusqlite::Result<()> {
     let report: String = sql.query_row("PRAGMA main.integrity_check(1)", [], |row| row.get(0))?;
     if report != "ok" {
@@ -159,8 +161,8 @@ pub(super) fn tracked(sql: &Connection) -> rusqlite::Result<i64> {
         .query_row([], |row| row.get(0))
 }
 
-/// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must be
-/// verified, and never get an `UPDATE`.
+/// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must
+/// already have been verified, and must never be changed with `UPDATE`.
 pub(super) fn track_replicas(sql: &Connection, tables: &Tables) -> rusqlite::Result<()> {
     // SQL has no XOR.
     const MERGE: &str = "ON CONFLICT DO UPDATE SET digest = (digest | excluded.digest) & ~(digest & excluded.digest)";

@@ -1,4 +1,5 @@
-//! Groups as Kafka's tools see and change them.
+//! The group operations of Kafka's admin tools: listing and describing groups, and deleting their
+//! offsets.
 
 use super::{Refused, forbidden_as};
 use crate::cluster::groups::coordinator;
@@ -15,8 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Service {
-    /// Fails while a partition of the internal topic has no leader. No broker would list that
-    /// partition's contents, as if they had been deleted.
+    /// Fails while a partition of `__groups` has no leader. Without this check, a listing would
+    /// omit everything stored in that partition, as if it had been deleted.
     pub(in crate::service) fn require_coordinators(&self) -> Result<(), GroupError> {
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
         (0..GROUP_PARTITIONS)
@@ -48,8 +49,8 @@ impl Service {
             .collect())
     }
 
-    /// Returns a group, if it exists, without the topics that the caller may not see. Also returns
-    /// an image that contains the remaining topics.
+    /// Returns the description of a group, if the group exists, without the topics that the caller
+    /// may not see. Also returns an image in which the described topics can be looked up.
     pub(crate) async fn group_state(
         &self,
         cx: &Context,

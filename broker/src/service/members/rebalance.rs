@@ -1,5 +1,5 @@
-//! Members of groups that compute their own assignment. They need only the grant for the group,
-//! because each fetch checks the grant for the topic.
+//! Members of groups that compute their own assignment. These members need only a grant for the
+//! group here, because each fetch checks the grant for the topic.
 
 use super::{Member, Refused};
 use crate::service::Service;
@@ -45,8 +45,8 @@ impl Service {
         given: Vec<Given>,
     ) -> Result<(String, String, Opaque), Refused> {
         let (_, id) = member.authorized(cx)?;
-        // Keep only readable topics. Otherwise a group leader could have the lag of any topic
-        // reported for its group.
+        // Keep only the topics that the caller may read. Otherwise a group leader could assign any
+        // topic to its group, and learn that topic's lag from the group's reports.
         let readable = |(name, indices): (String, Vec<i32>)| {
             let topic = self.topic_to_read(cx, &name).ok();
             let places = indices

@@ -32,14 +32,15 @@ impl Job {
     }
 }
 
-/// Read-ahead in records, in case other workers of the group take the following ones.
+/// Number of records to read ahead into the cache, in case other workers of the group take the
+/// following records.
 const AHEAD_RECORDS: u32 = 200;
 
 /// Approximate read-ahead in bytes. See [`AHEAD_RECORDS`].
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// If the records that a worker takes from a partition span at least this many offsets, they get a
-/// read of their own, without read-ahead.
+/// If the records that a worker takes from a partition span at least this many offsets, only that
+/// span is read, without read-ahead.
 const AHEAD_SPAN_MAX: u32 = 8;
 
 /// A redelivered record is read again if its page is older than this: it may have been deleted
@@ -67,7 +68,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
             )
             .await;
     }
-    // Without memory the limit is 0, and all records are released.
+    // If no memory could be reserved, `bytes_max` is 0, and all records are returned to the queue.
     let (lease, bytes_max) = reserved.unwrap_or_default();
     let mut page_bytes = 0;
     let mut partitions: BTreeMap<u32, VecDeque<(Receipt, u32)>> = BTreeMap::new();

@@ -32,8 +32,9 @@ pub(crate) async fn configure(
         cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
         if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
-            // Explicitly naming the default dead-letter topic, as a restore does, needs no grant.
-            // Without a grant, it confers no additional access.
+            // A caller may name the default dead-letter topic explicitly, as a restore does,
+            // without a grant for that topic. In that case the caller's principal is not stored, so
+            // the setting confers no additional access.
             let is_default =
                 name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
             match may_redirect(cx, &request.topic, &group, name.as_str()) {

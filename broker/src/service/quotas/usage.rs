@@ -61,7 +61,8 @@ impl Service {
             };
             accounts.ledger.measure(accounts.now, held);
         });
-        // Tenants exist only at a feature level at which every broker supports this request.
+        // Send the request only if tenants exist. They require a feature level at which every
+        // broker supports it.
         let others = image
             .brokers
             .keys()
@@ -85,7 +86,8 @@ impl Service {
     async fn stored_by_tenant<'a>(&self, image: &'a Image) -> BTreeMap<&'a str, u64> {
         let mut topics = BTreeMap::<TopicId, u64>::new();
         for (at, bytes) in self.broker.inner.store.sizes() {
-            // A replica that is being moved must not push its tenant over the quota.
+            // Skip a replica that is still being added, so that moving a replica does not push its
+            // tenant over the quota.
             let entry = image.partition(at);
             if entry.is_some_and(|entry| {
                 entry.replicas.contains(&self.id) && !entry.adding.contains(&self.id)
@@ -142,8 +144,8 @@ impl Service {
                     continue;
                 };
                 metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
-                // The controller enforces the partition quota, and those rejections are in the
-                // audit log.
+                // The partition quota has no throttle counter, because the controller enforces it
+                // and writes the rejections to the audit log.
                 if quota != Quota::Partitions {
                     let count =
                         self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));

@@ -76,7 +76,7 @@ pub(crate) async fn list(
         dead_letters,
     };
     let bounds = source.bounds(&[]).await?;
-    // Nothing can have been redriven below that feature level.
+    // Below `REDRIVE_LEVEL` the cluster does not support redrives, so there are no marks to fetch.
     let marks = if service.reaches(REDRIVE_LEVEL) {
         source.marks(vec![]).await?
     } else {

@@ -82,8 +82,8 @@ impl Source<'_> {
         partition: u32,
         offsets: &BTreeSet<Offset>,
     ) -> ServiceResult<Vec<Letter>> {
-        // Read as the system. The caller's page may have used up its read quota, which would reject
-        // this read on every attempt.
+        // Read as the system principal. The page that the caller has just read may have used up its
+        // read quota, which would then reject this read on every attempt.
         let system = Source {
             cx: &SYSTEM,
             ..self.clone()
@@ -102,8 +102,8 @@ impl Source<'_> {
         Ok(letters)
     }
 
-    /// Appends as the system, because the producer id must not depend on the caller's tenant. The
-    /// caller has already been authorized.
+    /// Appends as the system principal, because the producer id must not depend on the caller's
+    /// tenant. The caller has already been authorized.
     async fn append(&self, partition: u32, batches: Vec<Batch>) -> ServiceResult<()> {
         for batch in batches {
             match self
@@ -112,11 +112,11 @@ impl Source<'_> {
                 .await
             {
                 Ok(_) => {}
-                // A later batch was already appended, which happens only after this one is
-                // committed.
+                // A later batch was already appended. That happens only after this batch is
+                // committed, so there is nothing left to do.
                 Err(error) if error.code() == ErrorCode::ProducerFenced => {}
-                // Another request has appended this batch with fewer records, and it may not be
-                // committed.
+                // Another request has appended this batch with fewer records, and that version may
+                // not be committed yet.
                 Err(error) if error.code() == ErrorCode::OutOfOrder => {
                     return Err(unavailable(
                         "dead letters were deleted during the redrive; try again",

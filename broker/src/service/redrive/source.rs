@@ -21,7 +21,8 @@ use tokio::time::Instant;
 
 /// Maximum number of partitions that one request works on concurrently.
 pub(super) const PARTITIONS_AT_ONCE: usize = 32;
-/// A request reads no more pages after this time, so that it ends well before the client's timeout.
+/// A request stops reading pages once it has run for this long, so that it ends well before the
+/// client's timeout.
 const REQUEST_TIME: Duration = Duration::from_secs(3);
 
 /// A queue's topic and its dead-letter topic.
@@ -236,8 +237,8 @@ impl Source<'_> {
         let cursor = Cursor::new(self.partition(partition), offsets.start);
         let (mut page, mut bytes_max, mut lease) =
             reading.leased_page(cursor, Instant::now()).await?;
-        // Confirm an empty result with a second read. A redrive marks the offsets that it passes,
-        // and a replica that is removed during a read can appear empty once.
+        // Confirm an empty result with a second read. A replica that is removed during a read can
+        // appear empty once, and the redrive would then mark the unread offsets as redriven.
         if page.batches.is_empty() {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }
@@ -317,7 +318,8 @@ impl Source<'_> {
                     done += 1;
                 }
             }
-            // If the record has just been deleted, the next attempt does not find it at all.
+            // The record was not found, perhaps because it has just been deleted. In that case a
+            // retry succeeds, because its page no longer includes the record.
             if done == before {
                 return Err(unread(partition));
             }

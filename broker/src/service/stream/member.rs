@@ -67,8 +67,8 @@ impl Follower {
         };
         let standing = |(partition, committed)| {
             let by_other = by_others.contains(&partition);
-            // A coordinator of the previous version does not list all such partitions in
-            // `positioned`.
+            // A coordinator of the previous release does not list every partition with a committed
+            // offset in `positioned`, so check the other fields too.
             let is_set = committed >= 0 || by_other || positioned.contains(&partition);
             Readable {
                 partition,
@@ -99,8 +99,9 @@ impl Follower {
                 partition,
                 offset,
                 member_epoch,
-                // The client's own commits come after the start offset, so committing the start
-                // must not undo them.
+                // With manual commits, the stream commits only its start offset. Mark that commit
+                // as a retry, so that it cannot undo a later offset that the client has committed
+                // itself.
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
                 annotation: None,

@@ -16,7 +16,8 @@ const WAIT: Duration = Duration::from_secs(3);
 impl Service {
     /// Creates topics with default settings. Each is authorized and audited as any other creation.
     pub(crate) async fn auto_create_topics(&self, cx: &Context, mut names: Vec<TopicName>) {
-        // Put unauthorized names last. They are rejected every time, and must not use up the limit.
+        // Put the names that the caller may not create last. They are rejected every time, and must
+        // not use up `TOPICS_MAX`.
         names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
         let request = |name: &TopicName| CreateTopicRequest {
             name: name.to_string(),

@@ -49,8 +49,8 @@ impl Service {
         self.described(cx, id, Operation::Describe).await
     }
 
-    /// Aborts the open transaction of a transactional id, as a timeout does. Returns the new state,
-    /// if the id exists.
+    /// Aborts the open transaction of a transactional id, in the same way as a transaction timeout.
+    /// Returns the new state, if the id exists.
     ///
     /// # Errors
     /// As [`Service::describe_transaction`]; 409 if the id's last transaction does not end up
@@ -63,7 +63,8 @@ impl Service {
         self.abort(cx, id, None).await
     }
 
-    /// With `producer`, only that producer's transaction is aborted.
+    /// Aborts the open transaction of a transactional id. If `producer` is given, aborts it only if
+    /// it belongs to that producer.
     pub(super) async fn abort(
         &self,
         cx: &Context,

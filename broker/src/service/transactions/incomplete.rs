@@ -35,7 +35,8 @@ impl Service {
     ) -> ServiceResult<TransactionList> {
         if let Some(topic) = topic {
             cx.may_describe_topic(topic)?;
-            // An empty list for a misspelled name would hide a problem.
+            // Fail for an unknown topic. An empty list for a misspelled name would wrongly suggest
+            // that nothing is blocked.
             self.topic(cx, topic).await?;
         }
         let all = self.list_transactions(cx, true).await?;
@@ -88,10 +89,11 @@ impl Service {
         Ok(TransactionDetail::new(id, &aborted, &image))
     }
 
-    /// Aborts the oldest open transaction of a partition, if it begins at this offset.
+    /// Aborts the oldest open transaction of a partition, if that transaction begins at
+    /// `first_offset`.
     ///
     /// # Errors
-    /// `CONFLICT` if it does not, and as [`Service::abort_in_partition`].
+    /// `CONFLICT` if it begins elsewhere or none is open, and as [`Service::abort_in_partition`].
     pub(crate) async fn abort_at_offset(
         &self,
         cx: &Context,

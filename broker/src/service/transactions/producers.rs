@@ -68,8 +68,8 @@ impl Service {
     }
 
     /// Aborts a producer's transaction that blocks a partition. If a coordinator knows the
-    /// transaction, it is aborted in all its partitions, because a marker in this partition alone
-    /// would let the rest commit.
+    /// transaction, it is aborted in all its partitions. An abort marker in this partition alone
+    /// would allow the transaction to commit in the others.
     ///
     /// # Errors
     /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if it
@@ -107,8 +107,8 @@ impl Service {
                 "the transaction is being committed",
             )),
             Some((_, State::PrepareAbort, _)) => Ok(()),
-            // The transaction is hanging only if it was open both before and after the coordinators
-            // were found not to know it.
+            // No coordinator knows the transaction, but it may have just ended. It is hanging only
+            // if it was open both before and after the coordinators were queried.
             _ if open.is_some() && open == self.open_transaction(at, producer).await? => {
                 self.abort_hanging(cx, topic, partition, producer).await
             }
