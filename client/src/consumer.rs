@@ -65,8 +65,8 @@ pub struct Consumer {
     heartbeat: Heartbeat,
     /// When the consumer was created, in milliseconds since 1970 on this machine's clock.
     began_ms: i64,
-    /// Partitions that are deferred because their start offset could not be determined. The
-    /// configured start still applies to them.
+    /// Assigned partitions that are not being read yet, because their start offset could not be
+    /// determined. The configured start still applies to them.
     put_off: Vec<u32>,
     subscribed_at: Instant,
     session: Duration,
@@ -204,7 +204,8 @@ impl Consumer {
             };
             let (partition, from, asked_at, result) = match outcome {
                 None => continue,
-                // The known partitions can still be read while the coordinator is unavailable.
+                // Ignore the error. The known partitions can still be read while the coordinator is
+                // unavailable.
                 Some(Done::SubscriptionPolled(Err(_))) => continue,
                 Some(Done::SubscriptionPolled(Ok(subscribed))) => {
                     self.take_up(subscribed, false).await?;
@@ -235,7 +236,7 @@ impl Consumer {
                     return Ok(self.take(partition, polled, &answer));
                 }
                 // The request may have timed out while the caller was busy, so the error may be
-                // stale. Ignore it once, and report the next one.
+                // stale. Ignore the first such error of a partition, and report the second.
                 Err(CallError::Unavailable { .. })
                     if asked_at < self.returned_at && self.missed.insert(partition) => {}
                 Err(error) => self.refused(error).await?,
@@ -284,8 +285,8 @@ impl Consumer {
             .await
     }
 
-    /// Commits the start position of the partitions in which a consumer that takes over must start
-    /// at the same position.
+    /// Commits the start position in partitions where the group has no committed offset, so that a
+    /// member that takes over starts at the same position.
     async fn commit_starts(&mut self) -> Result<(), ConsumeError> {
         for (partition, offset) in self.places.unkept_starts() {
             match self.commit_at(partition, offset).await {
@@ -345,8 +346,9 @@ impl Consumer {
         self.releasing || (shares && Instant::now() >= self.renewal_at())
     }
 
-    /// Returns when to request the assignment again. The interval is longer while partitions are
-    /// deferred, because each attempt to start them delays the other partitions.
+    /// Returns when to request the assignment again. The interval is longer while there are
+    /// partitions in `put_off`, because each attempt to determine their start offsets delays
+    /// reading the other partitions.
     fn renewal_at(&self) -> Instant {
         let put_off = if self.put_off.is_empty() {
             Duration::ZERO
@@ -566,8 +568,8 @@ impl Consumer {
             _ if problem.taken_over == Some(true) => Err(self.failure(error)),
             ErrorCode::MemberFenced | ErrorCode::GroupBusy if self.config.group.is_some() => {
                 self.forget_membership();
-                // A coordinator that is still taking over may alternately fence and admit the
-                // member, so pause first.
+                // Pause before rejoining, because a new coordinator that is still starting up may
+                // alternately fence and admit the member.
                 tokio::time::sleep(self.transport.config().retry.first).await;
                 self.join(false).await
             }

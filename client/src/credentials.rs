@@ -81,8 +81,8 @@ impl Credentials {
             .unwrap_or_default()
     }
 
-    /// Returns a message for the user if the credentials are unusable. A broker would only report
-    /// that the token is missing.
+    /// Returns a message for the user if the credentials are unusable. Without this check, the user
+    /// would see only the broker's error that the token is missing.
     pub fn fault(&self) -> Option<String> {
         match self {
             Self::Token(token) if !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) => {
@@ -129,8 +129,8 @@ fn is_inside(url: &str) -> bool {
         .and_then(|url| Some(url.domain()?.to_owned()));
     host.is_some_and(
         |host| match host.split('.').collect::<Vec<_>>().as_slice() {
-            // Any other SERVICE.NAMESPACE could be a public domain. The default namespace,
-            // `pubsub`, is not a top-level domain.
+            // Accept a bare host name, or `SERVICE.pubsub` for the default namespace. `pubsub` is
+            // not a top-level domain, but any other `SERVICE.NAMESPACE` could be a public domain.
             [_] | [_, "pubsub"] => true,
             labels => labels.contains(&"svc"),
         },

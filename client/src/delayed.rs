@@ -7,8 +7,8 @@ use pubsub_core::wire::delayed::{DelayedCancelled, DelayedList};
 use reqwest::Method;
 use std::time::Duration;
 
-/// The timeout of one attempt. It is longer than a broker waits for a failover or for a large
-/// cancellation.
+/// The timeout of one attempt. It exceeds the time for which a broker waits for a failover or for a
+/// large cancellation to complete.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {

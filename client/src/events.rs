@@ -13,8 +13,8 @@ use tokio::time::Instant;
 /// Brokers send a keep-alive every five seconds. The connection is dropped if nothing arrives for
 /// this long.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
-/// If a stream ends sooner than this, its broker is assumed to be shutting down, and a new stream
-/// from it would end just as soon.
+/// If a stream ends sooner than this, the client assumes that the broker is shutting down and
+/// switches to another one. A new stream from the same broker would end just as soon.
 const LIFE_MIN: Duration = Duration::from_secs(1);
 /// The maximum length of a line, in bytes. A longer line cannot be an event.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -94,7 +94,8 @@ impl EventStream {
                     if life < LIFE_MIN {
                         self.transport.pass_over(&broker).await;
                     } else {
-                        // Event ids are valid only on that broker, so try it first.
+                        // Try the same broker first, because its event ids are not valid on other
+                        // brokers.
                         self.transport.prefer(&broker);
                     }
                 }

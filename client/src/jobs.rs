@@ -28,8 +28,9 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Ends the backoff of waiting jobs. If a lost response makes the client repeat the request, a
-    /// job that has failed again in between is retried early once more.
+    /// Ends the backoff of waiting jobs, so that they can be retried immediately. If the response
+    /// is lost, the client repeats the request. A job that has failed again between the two
+    /// requests then skips its next backoff too.
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND` or `PARTITION_NOT_FOUND`; otherwise see [`CallError`].

@@ -9,8 +9,8 @@ use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::error::{ErrorCode, ExtendedCode, Problem};
 
 impl Client {
-    /// Returns the newest committed record with a key in a compacted topic, or `None` if there is
-    /// none or the key was deleted.
+    /// Returns the newest committed record that has the given key in a compacted topic. Returns
+    /// `None` if there is no such record or the key was deleted.
     ///
     /// # Errors
     /// `CONFLICT` if the topic is not compacted, `VALIDATION_FAILED` for a key of more than 8,192

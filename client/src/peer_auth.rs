@@ -2,9 +2,10 @@
 //! HMAC.
 //!
 //! A signature covers the method, path and body. Each is prefixed with its length, so that
-//! different requests never have the same signed bytes. It does not cover a timestamp: the network
-//! may repeat requests anyway, so a replayed request is recognized by its content (epochs, offsets,
-//! the receiver's id). Confidential data is also encrypted (see [`crate::peer_tls`]).
+//! different requests never have the same signed bytes. The signature does not cover a timestamp.
+//! The network may repeat requests anyway, so the receiver recognizes a replayed request by its
+//! content (epochs, offsets, the receiver's id). Confidential data is also encrypted (see
+//! [`crate::peer_tls`]).
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;

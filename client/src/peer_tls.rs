@@ -100,8 +100,8 @@ impl PeerTls {
     }
 
     /// Returns whether `error` shows that the process at `base` does not support this encryption,
-    /// so that the caller should use `base` unchanged. In that case the request has not been sent
-    /// yet.
+    /// and remembers that if so. The request has then not been sent, and the caller should send it
+    /// in plaintext to `base`.
     pub fn unknown_to(&self, base: &str, error: &(dyn std::error::Error + 'static)) -> bool {
         let unknown = !self.0.only
             && matches!(

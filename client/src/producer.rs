@@ -46,9 +46,9 @@ pub struct ProducerConfig {
     pub partition: Option<u32>,
     /// How long the leader waits for its followers before it reports an unknown outcome.
     pub commit_timeout: Duration,
-    /// Whether to retry attempts whose outcome is unknown, while brokers ensure that every record
-    /// is stored only once (KIP-98). An idempotent producer chooses partitions itself, and has one
-    /// request in flight per partition.
+    /// Whether the producer is idempotent (KIP-98): it retries attempts whose outcome is unknown,
+    /// and brokers ensure that every record is stored only once. An idempotent producer chooses
+    /// partitions itself, and has one request in flight per partition.
     ///
     /// Requires [`Acks::All`]. At other levels a leader may lose acknowledged records, and this
     /// setting has no effect.
@@ -63,9 +63,10 @@ pub struct ProducerConfig {
     /// needs [`Acks::All`]. An idempotent producer then generates an idempotency key for each
     /// request, if the cluster supports them.
     pub delay: Option<Duration>,
-    /// How long new attempts may start, counted from the publish call, or from when the oldest
-    /// record of a batch was accepted. This includes the time spent looking up the topic's
-    /// partition count and waiting for earlier records. `None` uses the transport's deadline.
+    /// How long a publish may be retried. No new attempt starts after this time. It is measured
+    /// from the publish call, or for a batch from when its oldest record was accepted. It includes
+    /// the time spent looking up the topic's partition count and waiting for earlier records.
+    /// `None` uses the transport's deadline.
     pub deadline: Option<Duration>,
     /// How long the first record of a batch waits for more records.
     pub linger: Duration,
@@ -113,7 +114,7 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Returns whether a retry may have stored the record twice. This is the standard name of
+    /// Returns whether a retry may have stored the record twice. This is the same as
     /// [`Delivery::perhaps_twice`].
     pub fn possibly_duplicated(&self) -> bool {
         self.perhaps_twice
@@ -345,7 +346,7 @@ impl Producer {
         }
     }
 
-    /// Returns how long new attempts may still start for a publish that started at `begun`.
+    /// Returns the time that remains until the retry deadline of a publish that started at `begun`.
     fn left(&self, begun: Instant) -> Duration {
         let deadline = self
             .config
@@ -468,7 +469,9 @@ impl Producer {
             }
             Err(error) => {
                 let code = error.code();
-                // If the topic's partitioner was changed, the broker reports an invalid partition.
+                // These errors may mean that the cached partition count or partitioner is stale, so
+                // clear the cache. If the topic's partitioner was changed, the broker reports an
+                // invalid partition.
                 if matches!(
                     code,
                     Some(
@@ -480,9 +483,11 @@ impl Producer {
                     lanes.learn(None);
                 }
                 let error = PublishError::from(error);
-                // After these two errors, the next records start a new epoch. A sequence gap that
-                // persisted through the retries would affect them too. With a sequence that the log
-                // already holds, they could be mistaken for duplicates.
+                // After these two errors, do not reuse the sequence number, so that the next
+                // records start a new epoch. `OutOfOrder` means a sequence gap that persisted
+                // through the retries, and the next records would hit the same gap.
+                // `DuplicateSequence` means that the log already holds this sequence number, so the
+                // next records could be mistaken for duplicates.
                 let is_usable = !matches!(
                     code,
                     Some(ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence)

@@ -10,7 +10,8 @@ use reqwest::Method;
 const PATH: &str = "/admin/rebalance";
 
 impl Admin {
-    /// Returns the state of the running rebalance, or what one would do. Changes nothing.
+    /// Returns the state of the running rebalance. If none is running, returns the plan that a new
+    /// rebalance would follow. Changes nothing.
     ///
     /// # Errors
     /// See [`CallError`].

@@ -211,8 +211,8 @@ impl NewRecord {
                 .map_or(0, |headers| headers.get().len())
     }
 
-    /// Checks the size against the limit of a topic that does not set `max_record_bytes`. Producers
-    /// check it themselves.
+    /// Checks the record's size against the default limit, which applies if a topic does not set
+    /// `max_record_bytes`. Producers check the size before sending, so callers do not have to.
     ///
     /// # Errors
     /// [`RecordError::TooLarge`].

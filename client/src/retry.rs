@@ -10,7 +10,8 @@ pub struct RetryPolicy {
     pub first: Duration,
     /// The upper bound of all later waits. The waits double until they reach it.
     pub cap: Duration,
-    /// No attempt starts later than this after the first one.
+    /// How long to keep retrying, measured from the first attempt. No attempt starts after this
+    /// time.
     pub deadline: Duration,
 }
 

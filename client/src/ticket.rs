@@ -25,8 +25,8 @@ pub struct Claims {
     pub subject: Identity,
     /// When the ticket expires, in milliseconds since 1970.
     pub expires_ms: i64,
-    /// The fingerprint of the key that signed the token that was exchanged for this ticket. The
-    /// ticket is valid only while that key is listed.
+    /// If a token was exchanged for this ticket, the fingerprint of that token's signing key. The
+    /// ticket is valid only while the key is still among the trusted keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The service account token that was exchanged for this ticket. Revoking that token also
@@ -107,7 +107,7 @@ mod tests {
         for at in TICKET_PREFIX.len()..ticket.len() {
             let mut changed = ticket.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
-            // Hexadecimal digits are case-insensitive.
+            // A change that only alters the case of a hexadecimal digit leaves the ticket valid.
             let changed = String::from_utf8(changed).unwrap();
             assert!(
                 changed.eq_ignore_ascii_case(&ticket) || read(&secret, &changed).is_none(),

@@ -1,8 +1,8 @@
 //! [W3C Trace Context](https://www.w3.org/TR/trace-context/) in the headers of records.
 //!
-//! With the cargo feature `opentelemetry`, producers and workers create spans and pass their
-//! context on. Without it, [`TraceContext`] and [`crate::record::NewRecord::trace_context`] connect
-//! any other tracing library.
+//! With the cargo feature `opentelemetry`, producers and workers create spans and propagate their
+//! context. Without that feature, use [`TraceContext`] and
+//! [`crate::record::NewRecord::trace_context`] to integrate any other tracing library.
 
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
 use pubsub_core::limits::TRACE_HEADER_BYTES_MAX;

@@ -59,9 +59,9 @@ pub struct TransportConfig {
     /// Whether to disable the fallback to plaintext for brokers that are verified with the cluster
     /// secret.
     pub encrypted_only: bool,
-    /// A callback that is called within a second when a request has to wait because no broker
-    /// responds, and again when one does. It is meant for messages to the user. Programs should
-    /// check the request's result instead.
+    /// A callback for showing connection problems to the user. It is called within a second if no
+    /// broker responds to a request, and again when a broker responds. To detect failures, programs
+    /// should check the request's result instead.
     pub notice: Option<fn(&Notice)>,
 }
 
@@ -106,7 +106,7 @@ pub struct Answer {
     pub unknown_tries: u32,
 }
 
-/// The standard name of [`Answer`].
+/// An alias of [`Answer`].
 pub type Response = Answer;
 
 impl Answer {
@@ -208,7 +208,8 @@ pub struct Transport {
     told: Arc<Told>,
 }
 
-/// The brokers of one transport, as of a version of the cluster's list.
+/// One transport's list of brokers, and the version of the shared `Cluster` list that it was last
+/// updated from.
 #[derive(Clone, Debug)]
 struct Book {
     brokers: BrokerBook,
@@ -486,8 +487,9 @@ impl Transport {
         }
     }
 
-    /// Updates the failure that will be reported. Behind a tunnel, no discovered address is
-    /// reachable, and those failures must not hide the real cause.
+    /// Updates the failure that will be reported. An unreachable discovered address does not
+    /// replace an earlier failure. If the cluster is behind a tunnel, all discovered addresses are
+    /// unreachable, and those errors would hide the real cause.
     fn note_failure(&self, last: &mut String, broker: &str, failure: &Failure) {
         let is_noise = matches!(failure.verdict, Verdict::Unreached)
             && self.with_cluster(|cluster| cluster.is_learned(broker));

@@ -36,8 +36,9 @@ pub struct ConsumerConfig {
     /// The partitions that a consumer without a group reads. Empty means all.
     pub partitions: Vec<u32>,
     /// Where reading begins. With a group, this applies only to partitions without a committed
-    /// offset. With [`Start::Latest`] or a timestamp, partitions that are currently unavailable are
-    /// started later, unless no partition is available.
+    /// offset. With [`Start::Latest`] or a timestamp, the consumer must look up each partition's
+    /// start offset. If a partition is unavailable, the lookup is retried later. Subscribing fails
+    /// only if no partition is available.
     pub start: Start,
     /// Whether a group member commits its start position if the group has no committed offset. A
     /// member that takes over before any record is committed then starts at the same position. Set
@@ -51,8 +52,9 @@ pub struct ConsumerConfig {
     /// The maximum time that one poll waits for records. It is shortened if the group's session
     /// timeout requires it.
     pub wait: Duration,
-    /// How long the caller may process the result of one poll before other members may take over
-    /// its partitions. During this time, the group session is renewed in the background.
+    /// How long the caller may take to process the result of one poll. During this time, the group
+    /// session is renewed in the background. After it, other members may take over this consumer's
+    /// partitions.
     pub work_max: Duration,
     /// Whether to wait as a standby while other members own all partitions, and take over when a
     /// partition becomes free. If `false`, the consumer fails with [`super::ConsumeError::Busy`]

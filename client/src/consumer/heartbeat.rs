@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-/// One background task for the consumer's lifetime, woken by its own timer. A task that was spawned
-/// for each batch might never run if the caller blocks its thread.
+/// Renews the session in one background task that runs on a timer for the consumer's whole
+/// lifetime. Spawning a task for each batch would not work, because the new task might never run if
+/// the caller blocks its thread.
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     work: Arc<Mutex<Work>>,

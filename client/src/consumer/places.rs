@@ -1,10 +1,10 @@
 //! Tracks a consumer's position in each partition, and decides where a newly assigned partition
 //! starts. The module is pure: the caller resolves a configured start to an offset.
 //!
-//! If a partition is assigned again, the consumer continues at its previous position, provided that
-//! the group's committed offset is the one that it last saw or tried to commit. A renewed
-//! membership therefore skips no unread record. If another client has changed the committed offset,
-//! that offset applies.
+//! If a partition is assigned to the same consumer again, the consumer continues at its previous
+//! position, so that renewing a membership skips no unread record. This requires the group's
+//! committed offset to be the one that the consumer last saw or tried to commit. If another client
+//! has changed the committed offset, the consumer resumes from that offset instead.
 
 use super::config::{ConsumerConfig, Start};
 use pubsub_core::ids::{Offset, TopicId};
@@ -62,8 +62,9 @@ pub(super) enum Beginning {
 }
 
 impl Beginning {
-    /// Replaces `Latest` with the time `since`, in milliseconds since 1970, so that a consumer that
-    /// starts late misses no record published after that time.
+    /// Replaces `Latest` with `Since(since)` if `since` is given, in milliseconds since 1970. A
+    /// consumer that starts reading a partition late then misses no record that was published after
+    /// that time.
     pub(super) fn late(self, since: Option<i64>) -> Self {
         match (self, since) {
             (Self::Latest, Some(ms)) => Self::Since(ms),
@@ -147,8 +148,8 @@ impl Places {
         self.grouped && self.commit_start
     }
 
-    /// Returns the offset at which the group resumes in a newly assigned partition, if that
-    /// overrides a configured start.
+    /// Returns the offset at which the group resumes in a newly assigned partition, if that offset
+    /// overrides a configured start position.
     pub(super) fn resumes(&self, given: &SubscribedPartition) -> Option<Offset> {
         let new = !self.by_partition.contains_key(&given.partition);
         let passed_over =
@@ -165,11 +166,11 @@ impl Places {
         if at.is_some() {
             *place = fresh;
         } else if place.committed != committed {
-            // The response to a commit was lost.
+            // This consumer's last commit succeeded, but the response was lost.
             place.committed(committed);
         }
-        // A member that takes over later would resolve these starts differently or ignore them, so
-        // they must be committed.
+        // These kinds of start position must be committed. Otherwise a member that takes over later
+        // would resolve them to a different offset, or ignore them.
         let moves = matches!(
             self.start,
             Start::Latest | Start::Timestamp(_) | Start::Offset(_)
@@ -240,8 +241,8 @@ impl Places {
         };
     }
 
-    /// Returns each partition that has returned but uncommitted records, with the offset of the
-    /// last such record.
+    /// Returns the partitions with records that were returned to the caller but are not committed
+    /// yet. Each partition comes with the offset of its last such record.
     pub(super) fn due(&self) -> Vec<(u32, i64)> {
         let finished = |place: &Position| {
             place
@@ -281,8 +282,9 @@ impl Places {
     }
 }
 
-/// Returns whether the group has no committed offset. Older brokers do not report a position that
-/// was committed before the first record.
+/// Returns whether the group has no committed offset. For older brokers this is also true if the
+/// group has committed a position at the very start of the partition, because they do not report
+/// that position.
 fn has_no_position(given: &SubscribedPartition) -> bool {
     given.committed < 0 && !given.has_position
 }
@@ -315,7 +317,8 @@ mod tests {
         }
     }
 
-    /// A partition in which the group has committed a start at the first record.
+    /// A partition in which the group has committed a position at the very start, before the first
+    /// record.
     fn begun() -> SubscribedPartition {
         SubscribedPartition {
             has_position: true,

@@ -149,8 +149,9 @@ struct Collector {
     lanes: BTreeMap<LaneId, Lane>,
     in_flight: JoinSet<(LaneId, bool)>,
     halted: bool,
-    /// The partition to which an idempotent producer assigns records without a key. It is used
-    /// until its next batch is sent, provided that it has no other batch in flight.
+    /// The partition to which an idempotent producer currently assigns records without a key.
+    /// Another partition is chosen once this one's next batch is sent, or if this one already has a
+    /// batch in flight.
     keyless: LaneId,
     /// Records, in order, whose lane cannot be determined until the partition count is known.
     unplaced: Vec<Item>,
@@ -223,8 +224,9 @@ impl Collector {
         self.enqueue(lane, item);
     }
 
-    /// Chooses the partition of a record without a key: the previous such record's partition if it
-    /// has no batch in flight, or else the next partition without one.
+    /// Chooses the partition for a record without a key. Reuses the partition of the previous
+    /// keyless record if that partition has no batch in flight. Otherwise chooses the next
+    /// partition that has no batch in flight.
     fn choose_keyless(&self, lanes: &Lanes, partitions: u32) -> u32 {
         let busy_since = |partition: &u32| self.lanes.get(&Some(*partition))?.busy_since;
         let turns = (0..partitions).map(|_| lanes.choose(None, partitions));
@@ -339,7 +341,7 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
     let mut count = 0;
     for item in waiting.iter().take(records_max.max(1)) {
         bytes += item.record.bytes();
-        // Brokers store copies of Kafka records in separate batches.
+        // Brokers do not store copies of Kafka records in the same batch as other records.
         let is_same_kind = item.record.has_kafka_form() == waiting[0].record.has_kafka_form();
         // A large record is sent alone, because together with others it could exceed the maximum
         // batch size.

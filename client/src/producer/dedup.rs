@@ -113,9 +113,11 @@ impl Producer {
         })
     }
 
-    /// Sends an idempotent producer's delayed publish with a generated key, because a delayed
-    /// publish cannot have a sequence number. Returns `None` without publishing anything for any
-    /// other publish, or if the cluster does not support idempotency keys.
+    /// Sends an idempotent producer's delayed publish with a generated idempotency key, because a
+    /// delayed publish cannot have a sequence number.
+    ///
+    /// Returns `None` and publishes nothing if the producer is not idempotent, if it has no delay,
+    /// or if the cluster does not support idempotency keys.
     pub(super) async fn send_with_generated_key(
         &self,
         request: &Request,
@@ -149,7 +151,8 @@ impl Producer {
         key: &IdempotencyKey,
         begun: Instant,
     ) -> Result<Answer, CallError> {
-        // An older broker would ignore the header, but it rejects the `dedup` parameter.
+        // Add the `dedup` parameter so that an older broker rejects the request. Such a broker
+        // would silently ignore the header.
         let request = request
             .header(IDEMPOTENCY_KEY_HEADER, key.0.clone())
             .query("dedup", true);
@@ -161,7 +164,8 @@ impl Producer {
                     .deadline(self.left(begun)),
             )
             .await?;
-        // No earlier attempt can have stored a second copy.
+        // Report no attempts with an unknown outcome, because the idempotency key prevents them
+        // from creating duplicates.
         Ok(Answer {
             unknown_tries: 0,
             ..answer

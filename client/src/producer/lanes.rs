@@ -1,4 +1,5 @@
-//! The state of an idempotent producer: its id, and the next sequence number of each partition.
+//! The state of an idempotent producer: its id, and a lane for each partition that holds the next
+//! sequence number.
 //!
 //! Each partition has at most one request in flight. The request is retried with the same sequence
 //! number until its outcome is known. If the outcome stays unknown, the lane restarts with a higher
@@ -14,8 +15,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// How long a topic's partition count is cached. The count may grow, and a key's records must go to
-/// the same partition as those of other producers.
+/// How long a topic's partition count is cached. The count must be refreshed because it may grow,
+/// and all producers must send a given key to the same partition.
 const PARTITIONS_TRUSTED: Duration = Duration::from_secs(60);
 
 /// The producer's sequence state for one partition.
@@ -119,8 +120,8 @@ impl Lanes {
     }
 
     /// Returns the topic's cached partition count, if any. A stale count is reported as stale to
-    /// only one caller, which refreshes it. The other callers keep using it meanwhile, and all
-    /// callers do if the refresh fails.
+    /// only one caller, which must refresh it. The other callers keep using the stale count
+    /// meanwhile. If the refresh fails, all callers keep using it.
     pub(super) fn partitions(&self) -> Option<Known> {
         let mut known = self
             .partitions

@@ -26,7 +26,7 @@ impl Span {
     pub(crate) fn send<'a>(topic: &str, records: &'a [NewRecord]) -> (Self, Cow<'a, [NewRecord]>) {
         let own = records.iter().take(LINKS_MAX).filter_map(own_context);
         let links: Vec<Link> = own.map(Link::with_context).collect();
-        // Only a span whose context goes into a record is a producer span.
+        // The span has the kind `Producer` only if its context is added to at least one record.
         let is_producer = records.iter().any(|record| own_context(record).is_none());
         let kind = if is_producer {
             SpanKind::Producer

@@ -8,7 +8,7 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 /// The maximum size of a response, in bytes. It is several times the size of the largest JSON poll
 /// response.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of characters shown of an error response that is not a problem body.
+/// The maximum number of characters to show from an error response whose body is not a `Problem`.
 const FOREIGN_TEXT_MAX: usize = 200;
 
 /// Parses an error response. A response without a problem body comes from an intermediary, such as

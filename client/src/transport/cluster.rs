@@ -10,13 +10,13 @@ use pubsub_core::ids::ClusterId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Brokers before 0.3.0 do not check the cluster id of a request, so their addresses are verified
-/// again after this idle time.
+/// How long an idle address of a broker before 0.3.0 stays verified. Those brokers do not check the
+/// cluster id of a request, so the client must verify their addresses again.
 const VERIFIED_FOR: Duration = Duration::from_secs(5);
 /// How often the list of brokers is fetched, because brokers are added and replaced.
 const DISCOVER_EVERY: Duration = Duration::from_secs(300);
-/// How often the list is fetched from brokers before 0.3.0. With them, this is the only way to
-/// notice that the cluster was recreated.
+/// How often the list of brokers is fetched if the brokers are older than 0.3.0. With such brokers,
+/// fetching the list is the only way to notice that the cluster was recreated.
 const DISCOVER_OLDER_EVERY: Duration = Duration::from_secs(30);
 /// The delay after a failure to fetch the list of brokers.
 const DISCOVER_RETRY: Duration = Duration::from_secs(10);
@@ -58,11 +58,12 @@ struct Learned {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
     None,
-    /// The address led to another cluster, and that was reported.
+    /// The address led to another cluster, and a warning about it has been issued.
     Foreign,
     /// The broker rejects requests for other clusters.
     Enforced,
-    /// An older broker of the cluster responded at this time.
+    /// The broker belongs to this cluster, but is too old to check the cluster id of requests. It
+    /// last responded at this time.
     Seen(Instant),
 }
 
@@ -77,9 +78,12 @@ impl Cluster {
         }
     }
 
-    /// Returns the state for one advertised address, if the cluster id is known. Its requests name
-    /// the cluster, but it is not verified first: a broker that is being diagnosed may be unable to
-    /// list the others.
+    /// Returns the state for a transport that uses only the advertised address `url`. Returns
+    /// `None` if the cluster id is unknown or the user gave that address.
+    ///
+    /// Requests to the address carry the cluster id, but the address is not verified first.
+    /// Verification lists the cluster's brokers, and a broker that is being diagnosed may be unable
+    /// to do that.
     pub(super) fn at_advertised(&self, url: &str) -> Option<Self> {
         let id = self
             .identity
@@ -183,8 +187,8 @@ impl Cluster {
         }
     }
 
-    /// Records a response without a cluster id. This renews the verification of an older broker,
-    /// and invalidates that of a newer one.
+    /// Records a response without a cluster id. For a broker before 0.3.0, which never sends the
+    /// id, this renews the verification. For a newer broker, it invalidates the verification.
     pub(super) fn responded_without_id(&mut self, url: &str, now: Instant) {
         let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else {
             return;
@@ -196,7 +200,8 @@ impl Cluster {
         };
     }
 
-    /// Records that a learned address leads to another cluster. Returns whether that is new.
+    /// Records that a learned address leads to another cluster. Returns `true` if that was not
+    /// already known.
     pub(super) fn foreign(&mut self, url: &str) -> bool {
         self.set(url, Proof::Foreign)
             .is_some_and(|before| before != Proof::Foreign)

@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout of discovery. It delays the response that triggered it.
+/// The timeout for discovering the other brokers. The caller whose request triggered the discovery
+/// waits this much longer at most.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a broker reports about its cluster.
@@ -43,8 +44,9 @@ impl Transport {
     /// Fetches the cluster's id and brokers now, from the first given address that responds.
     /// Returns whether any address responded.
     ///
-    /// Producers, consumers and workers do this with their first request. Call this method to
-    /// survive the loss of a broker before then.
+    /// Producers, consumers and workers do this automatically after their first request. Call this
+    /// method earlier so that the client can fail over even if a broker is lost before that
+    /// request.
     ///
     /// # Cancel safety
     /// Safe: it only reads.
@@ -86,7 +88,8 @@ impl Transport {
         let is_due = self.with_cluster(|cluster| {
             let is_wanted = match self.reach {
                 Reach::Discovers => true,
-                // Addresses from a hint cannot be used without the cluster's id.
+                // Discover only if addresses have been learned, for example from a leader hint.
+                // They cannot be used until the cluster id is known.
                 Reach::Known => cluster.version() > 0,
                 Reach::One => false,
             };

@@ -107,8 +107,7 @@ impl Request {
         self
     }
 
-    /// Sets the response timeout of one attempt. This is the standard name of
-    /// [`Request::patience`].
+    /// Sets the response timeout of one attempt. This is an alias of [`Request::patience`].
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.patience(timeout)
@@ -124,8 +123,9 @@ impl Request {
         }
     }
 
-    /// Sets how long new attempts may start, overriding the transport's
-    /// [`crate::retry::RetryPolicy::deadline`]. Zero means a single attempt.
+    /// Sets how long the request may be retried, overriding the transport's
+    /// [`crate::retry::RetryPolicy::deadline`]. No new attempt starts after this time. Zero means a
+    /// single attempt.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);

@@ -35,18 +35,21 @@ pub(super) struct Failure {
 
 /// Classifies an error response.
 ///
-/// A broker reports in `ambiguous` whether the outcome is unknown. If that field is missing (a
-/// different version), a 5xx status means an unknown outcome. The exceptions are 503, which a
-/// broker returns before it applies anything, and 507. However, a proxy also returns 503 if its
-/// connection to the broker broke after the request was sent. So every 5xx response without an API
-/// error code means an unknown outcome.
+/// A broker reports in `ambiguous` whether the outcome is unknown. A broker of a different version
+/// may omit that field. A 5xx status then means an unknown outcome, except for 507 and for 503,
+/// which a broker returns before it applies anything.
+///
+/// A 5xx response without an API error code always means an unknown outcome. It may come from a
+/// proxy, and a proxy returns 503 even if its connection to the broker broke after the request was
+/// sent.
 pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
     let at_least = Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
     match (status.as_u16(), problem.ambiguous) {
         (_, Some(true)) => Verdict::Unknown,
         (500.., None) if problem.code == ErrorCode::Other => Verdict::Unknown,
         (429, _) => Verdict::SlowDown { at_least },
-        // A deposed leader that has not noticed yet lacks the records that its successor accepted.
+        // Another broker may accept the request. This one may be a former leader that has not yet
+        // noticed its replacement, and lacks the records that the new leader accepted.
         (409, _) if problem.code == ErrorCode::OutOfOrder => Verdict::NotHere(Box::new(problem)),
         (503 | 421 | 425, _) | (502 | 504, Some(false)) => Verdict::Again { at_least },
         (507, _) | (500.., Some(false)) => Verdict::No(Box::new(problem)),
