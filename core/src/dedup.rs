@@ -78,7 +78,7 @@ impl Layout {
     }
 }
 
-/// Describes the request that a key was used for.
+/// Describes the request that an idempotency key was used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyUse {
     /// See [`fingerprint::Fingerprint`].
@@ -87,7 +87,7 @@ pub struct KeyUse {
     pub layout: Layout,
 }
 
-/// A request's use of its key.
+/// The idempotency key of a publish request, with the details needed to deduplicate the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The topic that the request publishes to. Delayed records are appended to a different,
@@ -103,8 +103,8 @@ pub struct Claim {
 
 impl Claim {
     /// Returns an id that is the same for every retry of the request. Other tenants may see this
-    /// id, so it also depends on the id of an internal topic. Without that, they cannot verify a
-    /// guess of the key.
+    /// id, so the hash also includes the id of an internal topic. They do not know that topic id,
+    /// so they cannot use the request id to verify a guess of the key.
     pub fn request_id(&self, internal: TopicId) -> Uuid {
         let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
         let [high, low] = words(
@@ -145,7 +145,7 @@ pub struct Receipt {
     pub used: KeyUse,
     /// The index of the piece's first record in the request.
     pub piece: u32,
-    /// The index of that record in the batch.
+    /// The index of the piece's first record in the batch.
     pub delta: u32,
 }
 
@@ -158,8 +158,8 @@ pub struct Receipts {
     pub base_offset: Offset,
     /// The batch's timestamp, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// How much of the window is left. It is a duration, so that brokers need not agree on the
-    /// time.
+    /// How much of the deduplication window is left, in milliseconds. It is a duration, so that
+    /// brokers need not agree on the time.
     pub left_ms: u32,
     pub list: Arc<[Receipt]>,
 }

@@ -2,10 +2,11 @@
 //!
 //! The log is the only state. A leader replays it, and then applies each record as it is committed.
 //! Records for one destination partition are delivered in order of their due time, one group at a
-//! time, in three steps: an intent is committed, the batches that the intent determines are
-//! published, and the records are logged as done. A leader that finds an open intent publishes the
-//! same batches as the same idempotent producer, so each record is stored once. A cancellation logs
-//! records as done, unless an intent has already claimed them.
+//! time. A delivery has three steps. First, the leader commits an *intent*, which lists the records
+//! and fixes the batches that they form. Then it publishes those batches. Finally, it logs the
+//! records as done. A new leader that finds an unfinished intent publishes the same batches as the
+//! same idempotent producer, so each record is stored once. A cancellation logs records as done,
+//! unless an intent has already claimed them.
 //!
 //! The log is trimmed up to the first pending record. If that record prevents much of the log from
 //! being trimmed, it is moved to the end of the log.
@@ -32,8 +33,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The feature level from which records can be cancelled: older brokers publish them without an
-/// intent.
+/// The feature level from which delayed records can be cancelled. Older brokers publish delayed
+/// records without first committing an intent.
 pub const CANCEL_LEVEL: u16 = 8;
 
 /// The initial backoff before a failed delivery is retried, in milliseconds. It doubles with each
@@ -58,7 +59,7 @@ pub fn partition_of(to: TopicPartition) -> u32 {
 pub enum Outcome {
     /// The records are published or dropped, and logged as done.
     Done,
-    /// Some of them may be published; the delivery must be repeated.
+    /// Some of the records may have been published. The delivery must be repeated.
     Failed,
     /// The partition will never accept this producer and epoch, because another writer has used the
     /// producer id.
@@ -218,7 +219,8 @@ impl Delays {
         self.coming.remove(&held.place());
         let lane = self.lane(held.to, 0);
         if lane.intent.replace(intent) != Some(intent) {
-            // A new intent lists all records that it takes over, so release the old claims.
+            // A new intent lists every record that it claims, so release the claims of the previous
+            // intent.
             lane.ready.extend(std::mem::take(&mut lane.claimed));
         }
         lane.ready.remove(&held.place());
@@ -399,9 +401,9 @@ impl Delays {
         }
     }
 
-    /// Returns the oldest pending records to move, if the log is much larger than the pending data.
-    /// Stops at the first record whose offset is referenced by a delivery in flight or by a new
-    /// claim.
+    /// Returns the oldest pending records, to be moved to the end of the log. Returns none unless
+    /// the log is much larger than the pending data. Stops at the first record whose offset is
+    /// referenced by a delivery in flight or by a new claim.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
         let (mut moves, mut bytes) = (Vec::new(), 0);
         if self.log.bytes <= 2 * self.pending.bytes() + DELAY_LOG_SPARE_BYTES {
@@ -411,8 +413,8 @@ impl Delays {
         for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
-            // A fenced intent must be replaced first. Records that are moved without an intent
-            // could be cancelled.
+            // A claimed record cannot move until its fenced intent has been replaced. If it moved
+            // without an intent, it could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
             if is_busy
                 || named.contains(&offset)

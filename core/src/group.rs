@@ -57,9 +57,9 @@ pub enum GroupRequest {
         /// necessary, and holds no partitions between requests.
         #[serde(default)]
         held: Option<Held>,
-        /// Whether to start a new membership under this name. The previous holder of the name is
-        /// fenced, and its partitions stay with the name. If `held` is set too, the request fails
-        /// when another instance has taken over the name.
+        /// Whether to start a new membership under this consumer name. The previous member with the
+        /// name is fenced, and the new member inherits its partitions. If `held` is set too, the
+        /// request fails when another instance has taken over the name.
         #[serde(default)]
         anew: bool,
         /// A random id that distinguishes consumers that use the same name.
@@ -143,8 +143,8 @@ pub enum GroupRequest {
         /// The settings to change.
         change: SettingsChange,
     },
-    /// Reads or changes which of a queue's dead letters are redriven. Requires
-    /// [`redrive::REDRIVE_LEVEL`].
+    /// Reads or changes the ledger that tracks which of a queue's dead letters have been redriven.
+    /// Requires [`redrive::REDRIVE_LEVEL`].
     Redrive {
         /// Identifies the queue and its dead-letter topic.
         ledger: redrive::LedgerId,
@@ -192,8 +192,8 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
-    /// Returns whether a lost response leaves the outcome unknown. Any other request can be
-    /// repeated without harm.
+    /// Returns whether the request's outcome must be treated as unknown if its response is lost.
+    /// All other requests are safe to repeat.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Commit { .. }
@@ -218,7 +218,8 @@ impl GroupRequest {
         }
     }
 
-    /// Returns the group that this request counts as using. Read-only requests do not count as use.
+    /// Returns the group that this request uses, if any. Using a group resets its idle time.
+    /// Read-only requests do not count as use.
     fn used_group(&self) -> Option<&GroupId> {
         match self {
             Self::Join { reader, .. } | Self::Commit { reader, .. } => reader.group(),
@@ -267,7 +268,7 @@ pub enum GroupReply {
         /// consumer started there but processed nothing.
         #[serde(default)]
         positioned: Vec<u32>,
-        /// The membership ends unless renewed within this time.
+        /// The membership ends unless it is renewed within this many milliseconds.
         session_timeout_ms: u64,
     },
     /// The response to `Commit`. The offset is durable on all in-sync replicas.
@@ -307,7 +308,7 @@ pub enum GroupReply {
     },
     /// The response to [`JobOperation::Retry`].
     Retried {
-        /// How many of the jobs were waiting.
+        /// How many of the selected jobs were waiting for a retry.
         count: u64,
     },
     /// The response to `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
@@ -420,14 +421,14 @@ pub enum GroupError {
     /// The Kafka member must join again.
     #[error("the group is rebalancing")]
     Rebalancing,
-    /// The Kafka member has no assignor in common with the others.
+    /// The Kafka member has no assignor in common with the other members.
     #[error("the member's protocol type or assignors do not match those of the group")]
     InconsistentProtocol,
-    /// A consumer protocol member committed an offset for a partition that it does not own in that
-    /// epoch.
+    /// A member that uses Kafka's consumer protocol committed an offset for a partition that it
+    /// does not own in the given epoch.
     #[error("the partition is not assigned to the member in the given epoch")]
     StaleEpoch,
-    /// An active consumer protocol member already has this instance id.
+    /// An active member that uses Kafka's consumer protocol already has this instance id.
     #[error("another member of the group has this instance id")]
     InstanceInUse,
     /// A transaction request was rejected.

@@ -1,17 +1,18 @@
-//! Changes of the voters and of the feature level, which the controller makes once all brokers have
-//! been running for a while.
+//! Changes to the set of voters and to the feature level. The controller makes these changes once
+//! all brokers have been running for a while.
 
 use super::image::{Image, Op};
 use crate::ids::BrokerId;
 use std::collections::BTreeSet;
 
-/// Returns the next step in restoring the vote of a founder that lost its volume. The old volume is
-/// removed first, and the new one is added once that is committed. With a single step, the old and
-/// new majorities would not overlap. A rolled-back volume is removed and never added again, because
-/// it has lost promises.
+/// Returns the next step in restoring the vote of a founder (one of the cluster's initial voters)
+/// that lost its volume. The old volume is first removed from the voters, and the new volume is
+/// added once that removal is committed. If both changes were made in one step, the old and new
+/// majorities would not overlap. A rolled-back volume is removed and never added again, because it
+/// has lost the election promises that it stored.
 ///
-/// `ready` are the brokers that have followed for a while and hold the newest image. Nothing
-/// happens unless every voter other than the lost one is in `ready` or is this controller.
+/// `ready` holds the brokers that have followed this controller for a while and have the newest
+/// image. Returns `None` unless every other voter is in `ready` or is this controller.
 pub(crate) fn restore(
     image: &Image,
     me: BrokerId,
@@ -48,10 +49,12 @@ pub(crate) fn restore(
 }
 
 /// Returns the operation that raises the feature level to the highest level that is `needed` and
-/// that every broker supports. All brokers must have been running for a while, because an upgrade
-/// may be in progress until then. A broker that was never upgraded only has to be in `here`.
-/// Brokers that are down and have no vote or replica are not waited for. They are rejected if they
-/// return without support for the level.
+/// that every broker supports.
+///
+/// Every broker must be in `ready`, which means that it has been running for a while. Before that,
+/// an upgrade may still be in progress. A broker that was never upgraded only has to be in `here`,
+/// which requires no minimum running time. Brokers that are down and have no vote or replica are
+/// ignored. Such a broker is rejected if it returns without support for the new level.
 pub(crate) fn raise_level(
     image: &Image,
     ready: &BTreeSet<BrokerId>,

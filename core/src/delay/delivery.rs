@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
-        // An intent can have a lower partition count if its broker did not yet know about the new
-        // partitions.
+        // The intent's partition count can be lower than the count at publish time, if the broker
+        // that created the intent did not yet know about the new partitions.
         if wait
             .keyed_among
             .is_none_or(|before| before >= intent.partitions)

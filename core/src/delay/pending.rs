@@ -31,8 +31,9 @@ impl Held {
     }
 }
 
-/// Returns the 64-bit digest of an id that is kept in memory. A topic has at most four million
-/// pending publishes, so one cancellation in four trillion matches the wrong publish.
+/// Returns a 64-bit digest of an id. Only the digest is kept in memory. A topic has at most four
+/// million pending publishes, so at most one cancellation in four trillion matches the wrong
+/// publish.
 pub(super) fn short_id(id: Uuid) -> u64 {
     let (high, low) = id.as_u64_pair();
     high ^ low

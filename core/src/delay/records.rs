@@ -2,9 +2,9 @@
 //!
 //! A `wait` record holds delayed records as one plain batch, and its headers give their destination
 //! and due time. An `intent` record lists the offsets of `wait` records that are about to be
-//! published together. A `done` record lists those that were published, cancelled or dropped. A
-//! `barrier` record is empty. Brokers ignore unknown keys and fields. Release 0.2.0 supports
-//! neither intents nor ids.
+//! published together. A `done` record lists the offsets of `wait` records that were published,
+//! cancelled or dropped. A `barrier` record is empty. Brokers ignore unknown keys and fields.
+//! Release 0.2.0 supports neither intents nor ids.
 
 use crate::ids::{At, Offset, TopicId, TopicPartition};
 use crate::limits::{DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, DELAY_MS_MAX};
@@ -123,8 +123,8 @@ impl Wait {
     }
 }
 
-/// Everything besides the records that determines the batches of one delivery, so that any leader
-/// can repeat it.
+/// The parameters that, together with the records, determine the batches of one delivery. They
+/// allow any leader to repeat the delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The idempotent producer that publishes the records.
@@ -138,7 +138,8 @@ pub struct Intent {
     pub partitioner: Partitioner,
 }
 
-/// The value of an `intent` record. Once it is committed, its records cannot be cancelled.
+/// The value of an `intent` record. Once it is committed, the delayed records that it lists cannot
+/// be cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The destination partition.
@@ -326,14 +327,15 @@ pub struct Stored {
 pub const OFFSET_SPREAD: Offset = 1 << 40;
 
 impl Stored {
-    /// Parses a `done` record. Returns `None` if its records were not published.
+    /// Parses a `done` record. Returns `None` if the delayed records that it lists were not
+    /// published.
     pub fn of(record: &Record<'_>) -> Option<Self> {
         serde_json::from_slice(record.headers).ok()
     }
 }
 
-/// Returns a batch with an empty record. Once it is committed, so are all records from earlier
-/// leaders.
+/// Returns a batch with an empty record. Once this batch is committed, all records from earlier
+/// leaders are committed too.
 pub fn barrier() -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(Some(BARRIER), b"", ValueKind::None, b"");

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 /// Distributes the partitions `0..partitions` among `members`, which are in join order. `holder`
 /// returns a partition's current owner. Owners that are not members are ignored.
 ///
-/// Shares differ by at most one. A member loses only the partitions that exceed its share, and
-/// shares are rounded up first for members that hold more, so no other even assignment moves fewer
-/// partitions. Without members, nothing is assigned.
+/// The members' shares differ by at most one partition. A member loses only the partitions that
+/// exceed its share, and the larger shares go first to members that would otherwise lose a
+/// partition. As a result, no other even assignment moves fewer partitions. Without members,
+/// nothing is assigned.
 pub(super) fn assign<'a>(
     partitions: u32,
     members: &[&'a ConsumerId],

@@ -1,9 +1,10 @@
 //! One broker's view of the members that use Kafka's classic group protocol.
 //!
 //! Such a member joins all its topics at once, has one generation, and learns of changes only by
-//! rejoining. The coordinator has one membership per topic, and assigns the partitions. This state
-//! machine translates between the two models. Its state is not replicated. A broker that does not
-//! know a member makes it rejoin, and the member keeps its partitions.
+//! rejoining. The coordinator, in contrast, keeps a separate membership for each topic, and assigns
+//! the partitions. This state machine translates between the two models. Its state is not
+//! replicated. If a broker does not know a member, it makes the member rejoin, and the member keeps
+//! its partitions.
 
 use super::kafka::{Annotation, Profile, split};
 use super::transactions::InTransaction;
@@ -36,8 +37,8 @@ pub struct Subscribed {
 /// The optional parts of a join.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether the member's id has just been created. Only then does a static member replace
-    /// another process.
+    /// Whether the member's id has just been created. A static member can replace another process
+    /// that has the same instance id only if this is set.
     pub is_new: bool,
     /// How long the member may take to rejoin after a rebalance is signalled, in milliseconds.
     pub rebalance_ms: Option<u64>,
@@ -202,7 +203,8 @@ struct Pending {
 }
 
 impl Members {
-    /// Handles one input. `partitions` returns the partition count of a topic that exists.
+    /// Handles one input. `partitions` returns a topic's partition count, or `None` if the topic
+    /// does not exist.
     pub fn step(
         &mut self,
         now: Mono,
@@ -322,7 +324,8 @@ impl Members {
                 annotations,
                 transaction,
             } => {
-                // The generation fences the commit, even on a broker that does not know the member.
+                // The generation is sent as the member epoch, so a stale commit is fenced even if
+                // this broker does not know the member.
                 let known = consumer
                     .clone()
                     .and_then(|name| self.members.get(&(group.clone(), name)));
@@ -388,9 +391,9 @@ impl Members {
     ) -> Option<Action> {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
-        // A joining member whose session has expired starts a new membership under its name. That
-        // is not allowed while it still reads partitions, because other members may have read
-        // further.
+        // A joining member whose session has expired starts a new membership under its name. This
+        // is not allowed if the member still reads partitions, because other members may have read
+        // further in those partitions in the meantime.
         if let (
             Request::Join { .. },
             GroupRequest::Join {

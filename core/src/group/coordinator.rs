@@ -1,12 +1,16 @@
 //! The state machine that coordinates the groups of one partition of the internal topic.
 //!
-//! Each decision is applied in memory at once and appended to the log. One append is in flight at a
-//! time, and requests that arrive in the meantime go into the next one. A response is sent only
-//! when the append that holds the state it observed is committed, so that a failover never reverts
-//! a response (G2). A read-only response waits for a confirmation, started after the request
-//! arrived, that this broker still leads the partition. Otherwise a successor might already have
-//! advanced the committed offsets. After a failed append the contents of the log are unknown, so
-//! the state machine asks to be replaced by one that replays the log.
+//! Each decision is applied in memory immediately and appended to the log. One append is in flight
+//! at a time, and requests that arrive in the meantime go into the next append. A response is held
+//! until the state that it is based on is committed, so that a failover never reverts a response
+//! (G2).
+//!
+//! The response to a read-only request is held until this broker has confirmed that it still leads
+//! the partition. The confirmation must start after the request arrived. Without it, a new
+//! coordinator might already have advanced the committed offsets.
+//!
+//! After a failed append, the contents of the log are unknown. The state machine then asks the
+//! shell to replace it with a new state machine that replays the log.
 
 mod compaction;
 mod expiry;
@@ -155,7 +159,8 @@ impl Waiting {
     }
 }
 
-/// The records and responses that one append or leadership confirmation completes together.
+/// A round: the records of one append, or one leadership confirmation, together with the responses
+/// that wait for it to complete.
 #[derive(Debug, Default)]
 struct Round {
     records: Vec<Record>,
@@ -179,7 +184,8 @@ pub struct Groups {
     epochs: u64,
     /// Groups that have members.
     groups: BTreeMap<GroupId, Membership>,
-    /// Groups whose members assign the work themselves. No group is in both maps.
+    /// Groups whose members assign the work themselves. A group is never in both this map and
+    /// `groups`.
     rebalances: BTreeMap<GroupId, rebalance::Group>,
     positions: Positions,
     work: Work,
@@ -187,12 +193,13 @@ pub struct Groups {
     expiry: expiry::Expiry,
     transactions: transactions::Transactions,
     pending: pending::PendingOffsets,
-    /// Unrecognized records, kept verbatim. A later version wrote them and will need them again.
+    /// Unrecognized records, kept verbatim. A later release wrote them, and will need them again
+    /// when it next coordinates this partition.
     foreign: BTreeMap<Vec<u8>, Vec<u8>>,
     log: LogSize,
     deleted: BTreeSet<TopicId>,
-    /// When all groups were last checked for expired sessions, to find the groups that no longer
-    /// receive requests.
+    /// When all groups were last checked for expired sessions. This periodic check covers the
+    /// groups that no longer receive requests.
     swept: Mono,
     under_way: Option<Round>,
     next: Round,
@@ -223,9 +230,9 @@ impl Groups {
     /// Starts receipt numbers at a value derived from the wall clock, unless the log has higher
     /// numbers.
     ///
-    /// The log alone keeps the numbers from repeating. The clock covers receipts that the log does
-    /// not know: those of queues that an older broker dropped, and those of the cluster that a
-    /// backup came from.
+    /// Normally the log is enough to keep the numbers from repeating. The clock also avoids numbers
+    /// that are missing from the log: those used by queues that an older broker dropped, and those
+    /// used by the cluster that a backup came from.
     pub fn number_receipts_from(&mut self, wall_ms: u64) {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }

@@ -22,8 +22,8 @@ pub const KAFKA_GROUPS_LEVEL: u16 = 8;
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
-/// The assignor that gives a member the same partition numbers in all its topics. All others
-/// balance across topics.
+/// The assignor that gives a member the same partition numbers in all its topics. All other
+/// assignors balance the total number of partitions across topics.
 pub const RANGE: &str = "range";
 
 /// The default assignor of the consumer protocol.
@@ -59,8 +59,8 @@ impl<'de> Deserialize<'de> for Opaque {
 /// [`split`] it.
 pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> Option<ConsumerId> {
     match instance {
-        // An instance id that is too long for a suffix is used unchanged. Such a member cannot
-        // fence an earlier process.
+        // If the instance id is too long to append a suffix, it becomes the member id unchanged.
+        // Such a member cannot fence an earlier process with the same instance id.
         Some(instance) => ConsumerId::try_from(format!("{instance}-{}", random.simple()))
             .or(instance.try_into())
             .ok(),
@@ -172,7 +172,7 @@ pub struct Subscription {
 /// A heartbeat of the consumer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The member. An empty assignor means unchanged.
+    /// The member's profile. An empty assignor means that the assignor is unchanged.
     pub profile: Profile,
     /// The instance id of a static member. Set when the member joins.
     pub instance: Option<ConsumerId>,
@@ -203,7 +203,8 @@ pub enum Operation {
     Sync(ConsumerId, i32, Vec<(ConsumerId, Share)>),
     /// Renews the member's session in a generation.
     Heartbeat(ConsumerId, i32),
-    /// Removes a member of any kind, by its id or its instance id.
+    /// Removes a member, identified by its member id or its instance id. Works for members of any
+    /// protocol.
     Leave(ConsumerId),
     /// Returns the stored subscription of a member of the consumer protocol.
     Subscription(ConsumerId),

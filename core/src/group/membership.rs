@@ -25,7 +25,7 @@ use subscribers::Subscriber;
 /// A group that has members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
-    /// Increases with each change of members or partitions. It never restarts, even if the group is
+    /// Increases with each change of members or partitions. It is never reset, even if the group is
     /// recreated.
     #[serde(rename = "group_epoch")]
     pub(super) epoch: u64,
@@ -80,8 +80,9 @@ pub(super) struct Member {
     #[serde(skip)]
     pub(super) expires: Mono,
     /// Whether the member has a Kafka session and has not sent this coordinator a heartbeat yet.
-    /// Its commits do not renew that session. A client that has given up on a hung coordinator
-    /// still retries them, so its next membership would have to wait for a second timeout.
+    /// While this is set, commits do not renew the session. A client that has abandoned its
+    /// membership because the coordinator hung still retries its commits. If they renewed the old
+    /// session, the client's next membership would have to wait for a second session timeout.
     #[serde(skip)]
     awaits_heartbeat: bool,
 }
@@ -235,8 +236,8 @@ impl Membership {
     }
 
     /// Recomputes a topic's target assignment. Topics with the same members and the same partition
-    /// count get the same assignment, because applications that join two topics by key depend on
-    /// it.
+    /// count get the same assignment. Applications that combine the records of two topics by key
+    /// (stream joins) depend on this.
     fn aim(&mut self, topic: TopicId) {
         let Some(sharing) = self.topics.get_mut(&topic) else {
             return;
@@ -248,8 +249,8 @@ impl Membership {
         }
         let alike = |(id, other): &(&TopicId, &Sharing)| {
             let same = other.partitions == partitions && other.members.keys().eq(members.keys());
-            // A member leaves several topics at once, so the other topic's target may still include
-            // it (G3).
+            // When a member leaves several topics at once, the other topic's target may still
+            // include that member. Such a target must not be copied (G3).
             **id != topic && same && other.is_covered()
         };
         let target = self
@@ -269,8 +270,8 @@ impl Membership {
     }
 
     /// Admits a member, or renews its session and moves it towards its target assignment. The
-    /// member releases partitions that are meant for others, and acquires the free partitions that
-    /// are meant for it.
+    /// member releases the partitions whose target owner is another member, and acquires the free
+    /// partitions for which it is the target owner.
     ///
     /// # Errors
     /// [`GroupError::Fenced`] if the member's epoch does not belong to a current membership.
@@ -397,7 +398,7 @@ impl Membership {
     }
 
     /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
-    /// so, renews the session unless it awaits a heartbeat.
+    /// so, also renews the member's session, unless `awaits_heartbeat` is set.
     pub(super) fn owns(
         &mut self,
         now: Mono,

@@ -1,5 +1,5 @@
-//! The committed offsets of readers. A *position* identifies one by its reader, topic and
-//! partition.
+//! The committed offsets of readers. A *position* is the key of a committed offset: its reader,
+//! topic and partition.
 
 use super::Reader;
 use super::records::{Finished, Position, Record, of_position};

@@ -1,9 +1,9 @@
 //! The work queue of one group in one partition. Workers take its records individually, as jobs.
 //!
-//! A record is *free* (not delivered yet), *open* (delivered but not finished) or *finished*. Open
-//! and finished records are stored in the coordinator's log, see [`Changes`]. Free records, and
-//! records that wait for another one with the same key, are rediscovered by scanning the partition
-//! from the first unfinished record.
+//! A record is *free* (not delivered yet), *open* (delivered but not finished) or *finished*. The
+//! coordinator's log stores which records are open or finished; see [`Changes`]. It does not store
+//! free records, or records that wait behind another record with the same key. These are
+//! rediscovered by scanning the partition from the first unfinished record.
 
 mod changes;
 mod jobs;
@@ -37,8 +37,8 @@ struct Open {
     alone: bool,
     /// Whether a worker released the job, so that it is redelivered without counting as a failure.
     untried: bool,
-    /// The acknowledgement timeout that the worker received, in milliseconds. The worker renews on
-    /// that schedule even if the setting has changed since.
+    /// The acknowledgement timeout that was sent to the worker with this job, in milliseconds. The
+    /// worker times its renewals by this value, even if the setting has changed since.
     granted_ms: u64,
     /// The reason for the last failure.
     error: Option<Arc<str>>,
@@ -64,7 +64,7 @@ impl Open {
 enum State {
     /// In flight. The worker must acknowledge or renew the job by `until`.
     Out { until: Mono },
-    /// Waiting to be redelivered from `until` on.
+    /// Waiting to be redelivered at or after `until`.
     Waiting { until: Mono },
     /// Waiting to be dead-lettered. A failed write is retried at `until`.
     Dying { by_worker: bool, until: Mono },
@@ -117,16 +117,16 @@ pub(super) struct Queue {
     new_errors: BTreeSet<Offset>,
     /// The number of the last delivery.
     deliveries: u64,
-    /// The number of the first delivery. Lower numbers are from before a reset, or from another
-    /// topic.
+    /// The number of this queue's first delivery. Receipts with lower numbers were issued before a
+    /// reset, or for another topic.
     first_delivery: Option<u64>,
     /// Whether the group has started on this partition. Records that retention deleted before then
     /// do not count as expired jobs.
     begun: bool,
     /// All records before this offset have been scanned.
     seen: Offset,
-    /// The newest timestamp before `seen`, in milliseconds since the Unix epoch. `None` before the
-    /// first scan.
+    /// The newest timestamp of the records before `seen`, in milliseconds since the Unix epoch.
+    /// `None` before the first scan.
     seen_ms: Option<u64>,
     /// Whether the scan has reached the end of the log since it last started.
     caught_up: bool,
@@ -260,7 +260,8 @@ impl Queue {
         self.held > 0
     }
 
-    /// Takes a job that must be delivered on its own. Such deliveries alternate with ordinary ones.
+    /// Takes a job that must be delivered on its own. Such deliveries alternate with ordinary
+    /// deliveries.
     pub(super) fn take_alone(&mut self, terms: &mut Terms<'_>) -> Option<Handed> {
         let offset = self.alone.first().copied()?;
         self.lone_next = !self.lone_next;

@@ -49,8 +49,8 @@ pub(super) struct Finished {
     /// The group's epoch at the commit, or 0 for a commit without a membership.
     #[serde(default)]
     pub(super) member_epoch: u64,
-    /// The consumer that committed, if it identified itself. A stream of that consumer may resume
-    /// after the last event that its client received.
+    /// The consumer that committed the offset, if it identified itself. If the same consumer opens
+    /// a stream, the stream may resume after the last event that the client received.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<ConsumerId>,
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]

@@ -1,9 +1,10 @@
 //! Redrive: returns each dead letter to its group exactly once.
 //!
-//! A redrive publishes copies to the queue's topic in steps. In each step, the group's coordinator
-//! logs an [`Intent`], a broker appends the intent's batches idempotently, and the coordinator then
-//! logs the dead letters as redriven. A queue has at most one open intent, and any broker that
-//! finds it completes it. So neither failures nor concurrent callers cause a second copy.
+//! A redrive publishes copies of dead letters to the queue's topic in steps. In each step, the
+//! group's coordinator logs an [`Intent`], a broker appends the intent's batches idempotently, and
+//! the coordinator then logs the dead letters as redriven. A queue has at most one open intent, and
+//! any broker that finds an open intent completes it. So neither failures nor concurrent callers
+//! cause a second copy.
 
 mod letter;
 mod marks;
@@ -21,8 +22,8 @@ pub const REDRIVE_LEVEL: u16 = 8;
 
 /// Identifies the ledger that tracks the dead letters of one queue in one dead-letter topic.
 ///
-/// Dead letters refer to their queue's topic by name, and outlive it. So a recreated topic
-/// continues with the same ledger.
+/// Dead letters refer to their queue's topic by name, and remain after that topic is deleted. So a
+/// recreated topic continues with the same ledger.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LedgerId {
     /// The group in which the jobs failed.
@@ -37,7 +38,8 @@ pub struct LedgerId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
-    /// Returns the marks, after dropping those below the given log start of each partition.
+    /// Returns the marks, which are the offset ranges that have been redriven. First drops the
+    /// marks below the given log start of each partition.
     Read(Vec<Offset>),
     /// Opens an intent for those dead letters of a plan that are not redriven yet.
     Begin(Plan),
@@ -51,8 +53,8 @@ pub enum Operation {
 pub enum Outcome {
     /// The response to `Read`: the marks of each partition that has any.
     Marks(Vec<(u32, Marks)>),
-    /// The response to `Begin`: the intent to complete. If its id differs from the plan's, the plan
-    /// must be sent again afterwards.
+    /// The response to `Begin`: the intent that the caller must complete. If the intent's id
+    /// differs from the plan's id, the caller must send the plan again after completing the intent.
     Open(Intent),
     /// For `Begin`, nothing in the plan is left to publish. For `Finish`, the intent was already
     /// closed.
@@ -73,7 +75,8 @@ pub struct Plan {
     pub topic: TopicId,
     /// The partition of the dead-letter topic.
     pub partition: u32,
-    /// Ascending offset ranges in which `candidates` are the queue's only dead letters to redrive.
+    /// The offset ranges that the plan covers, in ascending order. Within these ranges, the queue
+    /// has no dead letters to redrive other than `candidates`.
     pub ranges: Vec<(Offset, Offset)>,
     /// The dead letters to redrive, in ascending offset order.
     pub candidates: Vec<Candidate>,
@@ -115,8 +118,8 @@ pub struct Intent {
 /// One batch of an intent.
 ///
 /// Each batch has its own producer epoch, and starts with sequence 0. So a partition recognizes a
-/// retry as a duplicate, or rejects it as fenced once a later batch has followed, even if some of
-/// its dead letters have been deleted in between.
+/// retried batch as a duplicate, or rejects it as fenced if a later batch has been appended since.
+/// This works even if some of the batch's dead letters were deleted between the attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedBatch {
     /// The partition that receives the batch.
@@ -300,8 +303,8 @@ fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
     });
 }
 
-/// Packs dead letters into batches, whose epochs follow `last_epoch`. The dead letters of each
-/// target keep their order.
+/// Packs dead letters into batches, and gives the batches consecutive epochs after `last_epoch`.
+/// The dead letters for each target partition keep their order.
 fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
     let mut all: Vec<PlannedBatch> = Vec::new();
     // The last batch of each target: its index, whether it is in Kafka form, and its size.

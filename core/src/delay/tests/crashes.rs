@@ -1,5 +1,5 @@
-//! Random histories in which the leader can be replaced between any two effects, and the old
-//! leader's requests can still arrive later.
+//! Tests with random sequences of events. The leader can be replaced between any two actions, and
+//! the old leader's requests can still arrive later.
 
 use super::world::{TOPIC, World, filler, numbered, target};
 use crate::delay::Outcome;

@@ -1,4 +1,4 @@
-//! A partition of the internal topic with its leader, and the topic that it delivers to.
+//! A simulation of one partition of the internal topic, its leader, and the destination topic.
 
 use crate::Mono;
 use crate::delay::delivery::batches;
@@ -210,7 +210,8 @@ impl World {
         true
     }
 
-    /// Returns the results, and the numbers of the cancelled records.
+    /// Applies cancellation requests. Returns their results, and the numbers that identify the
+    /// cancelled records.
     pub(super) fn cancel(
         &mut self,
         requests: &[(TopicId, Option<Uuid>)],

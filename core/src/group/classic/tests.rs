@@ -29,8 +29,8 @@ fn join_request(name: &str, owned: &[u32]) -> Request {
     }
 }
 
-/// One broker's members, and a coordinator whose appends are committed at once. The topic has two
-/// partitions.
+/// The members of one broker, and a coordinator whose appends are committed immediately. The topic
+/// has two partitions.
 #[derive(Default)]
 struct World {
     members: Members,
@@ -84,7 +84,7 @@ impl World {
         self.complete(actions)
     }
 
-    /// Returns the generation and the partitions.
+    /// Joins the group, and returns the member's generation and assigned partitions.
     fn join(&mut self, name: &str, owned: &[u32]) -> (i32, Vec<u32>) {
         let Ok(Reply::Joined(generation)) = self.request(join_request(name, owned)) else {
             panic!("{name}")

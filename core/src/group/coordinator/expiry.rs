@@ -1,7 +1,7 @@
 //! Deletes groups that have been unused for a configured time.
 //!
-//! Only time that a coordinator has observed counts. So neither a wrong clock nor an outage of the
-//! cluster deletes a group.
+//! A group's idle time grows only while a coordinator is running and measuring it. So neither a
+//! wrong clock nor a cluster outage causes a group to be deleted.
 
 use super::Groups;
 use crate::Mono;
@@ -9,10 +9,11 @@ use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The feature level from which idle times are stored. An older coordinator would not reset them.
+/// The feature level from which idle times are stored. An older coordinator would not reset a
+/// group's stored idle time when the group is used.
 pub const EXPIRY_LEVEL: u16 = 8;
-/// Idle times grow in steps of an eighth of the limit, and at least this often. A failover loses
-/// the current step.
+/// The maximum step by which idle times grow, in milliseconds. A step is an eighth of the expiry
+/// limit, up to this maximum. A failover loses the time counted in the current step.
 const STEP_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug, Default)]
@@ -72,8 +73,9 @@ impl Groups {
         self.expiry.step_began = now;
         self.sweep(now);
         let (mut before, mut expired) = (std::mem::take(&mut self.expiry.idle_ms), BTreeSet::new());
-        // Work queues never expire. They guarantee that no job is lost, and a Subscription would
-        // restart a deleted queue from its first record.
+        // Work queues never expire, because they guarantee that no job is lost. Also, the operator
+        // would recreate the deleted queue of a `Subscription` resource, starting from the first
+        // record.
         let queues: BTreeSet<&GroupId> = self.work.groups().collect();
         let mut candidates = self.positions.groups();
         let has_members = |group: &GroupId| {

@@ -119,7 +119,7 @@ impl Groups {
         if self.rebalances.contains_key(group) {
             return Err(GroupError::ClientAssigned);
         }
-        // The member's broker may not know of a deletion yet.
+        // The broker that the member is connected to may not know yet that a topic was deleted.
         heartbeat
             .topics
             .retain(|(topic, _)| !self.deleted.contains(topic));

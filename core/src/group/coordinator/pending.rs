@@ -120,8 +120,8 @@ impl Groups {
         Ok(GroupReply::Committed { offset })
     }
 
-    /// Applies a transaction marker. If the resulting records are only partly committed, applying
-    /// the marker again completes the change.
+    /// Applies a transaction marker. If only some of the resulting log records are committed,
+    /// applying the marker again completes the change.
     pub(super) fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) -> GroupReply {
         let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
             *producer_id == marker.producer.id

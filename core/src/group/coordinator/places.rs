@@ -207,9 +207,9 @@ mod tests {
             (-1, Some(99), 0, 1, Some(0)),
             (9, Some(50), 80, 20, Some(80)),
             (99, Some(100), 0, 0, None),
-            // The partition's ends were read before the last jobs were published.
+            // The high watermark was read before the last jobs were published.
             (119, Some(120), 0, 0, None),
-            // A coordinator of 0.2.0 reports no count.
+            // A coordinator that runs release 0.2.0 does not report the number of finished jobs.
             (39, Some(0), 0, 60, Some(40)),
         ] {
             let queue = finished.map(|finished| OpenRecords {

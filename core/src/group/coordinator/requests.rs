@@ -135,7 +135,8 @@ impl Groups {
             GroupRequest::Redrive { ledger, operation } => self.redrive(ledger, operation),
             GroupRequest::Purged { topic, log_starts } => Ok(self.purged(topic, &log_starts)),
             GroupRequest::Kafka { group, operation } => self.kafka(now, &group, operation),
-            // The callers handle these requests. `Work` and `Transaction` may have to wait.
+            // These requests are handled before this point. `Work` and `Transaction` are handled
+            // separately because their responses may have to wait.
             GroupRequest::Join { .. }
             | GroupRequest::Work(_)
             | GroupRequest::Transaction { .. } => Err(GroupError::Unavailable),
@@ -250,7 +251,7 @@ impl Groups {
     }
 
     /// Like [`Self::may_commit`], but for a commit in a transaction. If the request identifies no
-    /// member, only the producer epoch fences it.
+    /// member, the commit is fenced only by the producer epoch.
     fn may_commit_pending(
         &mut self,
         now: Mono,

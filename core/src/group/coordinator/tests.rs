@@ -43,7 +43,7 @@ impl Rng {
     }
 }
 
-/// A coordinator whose appends are all committed at once, and its log.
+/// A coordinator and its log. Every append is committed immediately.
 #[derive(Default)]
 struct World {
     groups: Groups,
@@ -293,7 +293,7 @@ fn zombie_consumer_commit() {
     let mut world = World::default();
     let (old, _) = world.join_with(0, "a", 1, None).unwrap();
     world.commit(1, Some("a"), Some(old), 10).unwrap();
-    // The commit renewed the session.
+    // The commit renewed the session, so the session expires one timeout after the commit.
     let late = GROUP_SESSION_MS + 1;
     let (new, given) = world.join_with(late, "b", 1, None).unwrap();
     assert_eq!(given, [0]);

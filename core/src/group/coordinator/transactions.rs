@@ -22,7 +22,8 @@ struct Parked {
     ticket: Ticket,
     until: Mono,
     operation: Operation,
-    /// The response to send. `None` if the request must be applied again.
+    /// The response to send once the markers are written. `None` if the request must be applied
+    /// again at that point.
     outcome: Option<Outcome>,
 }
 
@@ -33,8 +34,9 @@ pub(super) struct Transactions {
     incomplete: BTreeSet<TransactionalId>,
     /// The ids whose entries must be written in the next round.
     changed: BTreeSet<TransactionalId>,
-    /// The ids whose transaction completed since the last tick. They are written at the next tick,
-    /// which saves a write if a busy producer starts its next transaction first.
+    /// The ids whose transaction completed since the last tick. Their entries are not written until
+    /// the next tick. If a busy producer starts its next transaction before then, one write covers
+    /// both changes.
     completed: BTreeSet<TransactionalId>,
     parked: BTreeMap<TransactionalId, Vec<Parked>>,
 }
@@ -134,7 +136,8 @@ fn reply(outcome: Result<Outcome, TransactionError>) -> Result<GroupReply, Group
 }
 
 impl Groups {
-    /// Responds to a request in the next round, or parks it until `until` at the latest.
+    /// Handles a transaction request. The response is sent with the next round, unless the request
+    /// must wait for markers. In that case it is parked, with `until` as its deadline.
     pub(super) fn transaction(
         &mut self,
         now: Mono,
@@ -224,8 +227,8 @@ impl Groups {
             >= TENANT_IDS_MAX
     }
 
-    /// Runs `work` on an entry. If the entry changed, the next round writes it, and starts the
-    /// markers if the transaction was just decided.
+    /// Runs `work` on an entry. If the entry changed, the next round writes it to the log. If
+    /// `work` decided the transaction, that round also starts writing the transaction's markers.
     fn change<T>(&mut self, id: &TransactionalId, work: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let all = &mut self.transactions;
         let entry = all.entries.get_mut(id)?;

@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topic::{Taker, Topic};
 
-/// The minimum wait of a take, in milliseconds. A record that was published and acknowledged before
-/// the take reaches the coordinator within this time.
+/// The minimum time that a take request waits for jobs, in milliseconds. It is long enough for the
+/// coordinator to find a record whose publish was acknowledged before the request.
 const NEWEST_MS: u64 = 50;
 
 /// Identifies a work queue by its group and topic.
@@ -40,8 +40,8 @@ pub(super) struct Work {
     takers: usize,
     /// Whether the queues held too many records in memory at the last check.
     full: bool,
-    /// The last delivery number. All queues share it, so that it outlives each of them and no
-    /// receipt repeats.
+    /// The last delivery number that was used. All queues share this counter, so that it survives
+    /// the deletion of any queue and no receipt is issued twice.
     deliveries: u64,
     /// The number of scan restarts across all topics, used to number the scans.
     scans: u64,
@@ -83,7 +83,7 @@ impl Work {
         }
     }
 
-    /// Whether a group is paused in any topic that still exists.
+    /// Returns whether the group's work queue is paused for any topic that still exists.
     pub(super) fn is_paused(&self, group: &GroupId) -> bool {
         let exists = |id| self.image.is_none() || self.entry(id).is_some();
         self.of_group(group)
@@ -233,7 +233,8 @@ impl Work {
 }
 
 impl Groups {
-    /// Applies a worker's verdicts. If the worker also wants jobs, adds it to the waiting workers.
+    /// Applies a worker's verdicts, which are the outcomes that it reports for its jobs. If the
+    /// worker also requests jobs, adds it to the waiting workers.
     pub(super) fn work(&mut self, now: Mono, ticket: Ticket, request: WorkRequest) {
         let refused = match self.begin_work(now, &request) {
             Ok(refused) => refused,
@@ -320,7 +321,7 @@ impl Groups {
             // unknown until the image has the topic.
             return Err(GroupError::Unavailable);
         }
-        // Resuming alone must not turn a consumer group into a work queue.
+        // A request that only resumes the group must not turn a consumer group into a work queue.
         let only_resumes = change
             == SettingsChange {
                 paused: Some(false),
@@ -344,9 +345,9 @@ impl Groups {
         Ok(GroupReply::Done)
     }
 
-    /// Returns whether the group reads the topic as a consumer group: it has active consumers or
-    /// pending offsets there, or consumers have committed there and the group has never been a work
-    /// queue.
+    /// Returns whether the group reads the topic as a consumer group. It does if it has active
+    /// consumers or pending offsets in the topic. It also does if consumers have committed offsets
+    /// in the topic and the group has never used the topic as a work queue.
     fn has_consumers(&self, group: &GroupId, topic: TopicId) -> bool {
         let mut committed = self
             .positions
@@ -438,7 +439,7 @@ impl Groups {
         let topics: Vec<Of> = self.work.topics.keys().cloned().collect();
         topics.iter().for_each(|of| self.serve(now, of, actions));
         self.work.full = self.work.is_too_much();
-        // Drop the state of empty topics where workers only waited.
+        // Drop the state of empty topics on which workers waited but never received a job.
         self.work.topics.retain(|_, topic| !topic.is_forgotten());
     }
 
@@ -581,7 +582,7 @@ impl Groups {
             .collect()
     }
 
-    /// Whether [`super::Input::Tick`] may have something to do.
+    /// Returns whether a [`super::Input::Tick`] may have any work to do.
     pub fn is_timed(&self) -> bool {
         self.work.is_timed() || self.expiry.is_enabled() || self.transactions.is_timed()
     }

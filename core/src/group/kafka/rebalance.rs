@@ -1,9 +1,9 @@
 //! A group whose members assign the work themselves, as in Kafka's classic protocol.
 //!
 //! Every change starts a rebalance. All members rejoin, and the group leader receives every
-//! member's input and returns every member's share. A waiting member polls repeatedly, which also
-//! renews its session. So no request blocks here, and timeouts are applied when the next request
-//! arrives.
+//! member's assignor input and returns every member's share. A member that is waiting for other
+//! members polls repeatedly, which also renews its session. So no request blocks in this module,
+//! and timeouts are checked when the next request arrives.
 
 use super::{
     Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split,
@@ -44,13 +44,14 @@ pub(in crate::group) struct Member {
     /// Whether the member has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
-    /// Whether the member has not yet received the generation that it joined.
+    /// Whether the member has yet to receive the join response for the generation that it joined.
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
     expires: Mono,
-    /// Whether the member has sent this coordinator only commits. These commits do not renew its
-    /// session, because a client that has abandoned its membership still retries them.
+    /// Whether the member has sent nothing but commits since this coordinator took over. These
+    /// commits do not renew its session, because a client keeps retrying commits even after it has
+    /// abandoned its membership.
     #[serde(skip)]
     awaits_heartbeat: bool,
     /// The size of the member's log record.
@@ -202,12 +203,13 @@ impl Group {
     fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
         let is_stable = self.header.state == State::Stable;
         if before.profile.id != after.profile.id {
-            // A static member was restarted. A leader that is still computing the assignment would
-            // use its old id.
+            // A static member was restarted and has a new member id. Unless the group is stable, it
+            // must rebalance, because a leader that is still computing the assignment would use the
+            // old id.
             return is_stable && after.input(&self.header.protocol).is_some();
         }
-        // The leader rejoins when it wants a new assignment. Other members may only have lost a
-        // response.
+        // The leader of a stable group rejoins to request a new assignment. Any other member may be
+        // rejoining only because a response was lost.
         let is_leader = self.header.leader == Some(split(&after.profile.id).0);
         before.protocols == after.protocols && !(is_stable && is_leader)
     }
@@ -259,8 +261,9 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<Outcome, GroupError> {
         match self.heartbeat(now, (id, generation)) {
-            // A leader that has revoked partitions rejoins at once, before the other members have
-            // polled for their shares.
+            // A leader that has revoked partitions rejoins immediately, which starts the next
+            // rebalance before the other members have polled for their shares. Those members must
+            // still receive their shares.
             Err(GroupError::Rebalancing) if self.header.is_assigned => {}
             checked => checked?,
         }
@@ -443,8 +446,9 @@ impl Group {
 
     /// Returns the log records for all changes.
     ///
-    /// The coordinator may fail after any of them. So a stable header is written after all shares,
-    /// and any other header is written before members are added or removed.
+    /// The coordinator may fail after writing any of these records, so their order matters. A
+    /// header in the `Stable` state is written after all shares. A header in any other state is
+    /// written before the records that add or remove members.
     pub(in crate::group) fn take_changes(&mut self, group: &GroupId) -> Vec<Record> {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let mut all: Vec<_> = changed

@@ -78,7 +78,7 @@ impl Sharing {
         if most <= fewest + 1 {
             return None;
         }
-        // A partition that its member does not read yet moves at no cost.
+        // Prefer a partition that the member does not read yet, because moving it costs nothing.
         let candidates = self
             .target
             .iter()

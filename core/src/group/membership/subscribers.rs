@@ -1,9 +1,9 @@
 //! Members that use Kafka's consumer protocol (KIP-848). One heartbeat joins all topics, and
 //! reports the partitions that the member still reads.
 //!
-//! A partition is released in two steps: a response omits it, and a later heartbeat no longer lists
-//! it. One step is not enough, because a member may also omit a partition that it has not started
-//! to read yet (G1).
+//! A partition is released in two steps. First, a response omits it from the member's assignment.
+//! Then a later heartbeat no longer lists it. The second step alone is not enough, because a
+//! heartbeat also omits assigned partitions that the member has not started to read yet (G1).
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The session timeout, in milliseconds. Clients of this protocol do not choose it.
 pub(in crate::group) const SESSION_MS: u64 = 45_000;
-/// The epoch of a static member that will return.
+/// The epoch with which a static member leaves temporarily, keeping its partitions.
 const AWAY: i32 = -2;
 
 /// A member that uses the consumer protocol.
@@ -72,8 +72,8 @@ impl Membership {
         Some(self.subscriber(id.as_str())?.1.subscription.clone())
     }
 
-    /// Handles a heartbeat. The member is removed if it does not fit in the group's record, or has
-    /// lost a topic's membership to another process.
+    /// Handles a heartbeat. The member is removed if it does not fit in the group's log record, or
+    /// if another process has taken over its membership in a topic.
     pub(in crate::group) fn heartbeat(
         &mut self,
         now: Mono,
@@ -159,7 +159,8 @@ impl Membership {
                 GroupError::UnknownMember
             });
         };
-        // An older epoch means that a response was lost.
+        // An older epoch from the same membership is accepted, because it only means that a
+        // response was lost.
         let is_current =
             |epoch| !subscriber.is_away && (subscriber.joined..=subscriber.epoch).contains(&epoch);
         if u64::try_from(heartbeat.epoch).is_ok_and(|epoch| !is_current(epoch)) {
@@ -168,8 +169,8 @@ impl Membership {
         Ok((name.clone(), subscriber.clone()))
     }
 
-    /// Joins or renews the subscribed topics, and leaves the others once their partitions are
-    /// released.
+    /// Joins or renews the subscribed topics. Leaves each topic that is no longer subscribed, once
+    /// the member has released its partitions in that topic.
     fn reconcile(
         &mut self,
         now: Mono,

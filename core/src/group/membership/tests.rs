@@ -98,8 +98,8 @@ impl World {
         match *event {
             Event::Join { member, answered } => self.join(member, false, answered),
             Event::Anew { member } => {
-                // A new process with the same name fences the previous one, whatever that one
-                // holds.
+                // A new process with the same name fences the previous process, regardless of which
+                // partitions the previous process holds.
                 self.clients[member] = Client::default();
                 self.join(member, false, true);
             }
@@ -330,8 +330,8 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
         "it joins again, as ever"
     );
     assert_eq!(group.join(None, None, false), Ok(named));
-    // An older client's stream starts a new membership. The newer client must not compete with it
-    // for the name.
+    // A stream from an older client, which sends no instance id, starts a new membership. The newer
+    // client must then fail instead of competing for the name.
     group.join(None, None, true).unwrap();
     assert_eq!(
         group.join(Some("one"), Some(named), false),
@@ -391,7 +391,8 @@ proptest! {
                 false => group.join(member, if first { TOPIC } else { other }, None),
             }
         }
-        // Each member releases the partitions meant for others, and then acquires the free ones.
+        // Each member releases the partitions whose target owner is another member, and then
+        // acquires the free partitions.
         for member in (0..4).cycle().take(24) {
             group.join(member, TOPIC, None);
             group.join(member, other, None);

@@ -8,12 +8,12 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The maximum number of error texts in one list of one record. JSON escaping can make each text
-/// 1.5 KiB long, so the errors of all open jobs would not fit in a batch.
+/// The maximum number of error texts in one list of one record. Without this limit, the errors of
+/// all open jobs might not fit in a batch, because JSON escaping can make each text 1.5 KiB long.
 const ERRORS_PER_RECORD: usize = 250;
 
-/// The value of a `q/<group>/<topic id>/<partition>` record. Waits are stored as durations, from
-/// which replay subtracts the record's age.
+/// The value of a `q/<group>/<topic id>/<partition>` record. Remaining wait times are stored as
+/// durations. When the record is replayed, its age is subtracted from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::group) struct Changes {
@@ -27,7 +27,8 @@ pub(in crate::group) struct Changes {
     /// field and the next.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
-    /// How many records were skipped so far: by the filter, and as dead letters of other groups.
+    /// Two running totals of skipped records: those that the filter excluded, and those that are
+    /// dead letters of other groups.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
     skipped: Option<(u64, u64)>,
     /// Runs of finished records: first offset and count.
@@ -170,7 +171,8 @@ impl Queue {
         let mut before = BTreeMap::new();
         if changes.whole {
             before = std::mem::take(&mut self.open);
-            // An older coordinator does not record its first delivery number.
+            // An older coordinator does not store its first delivery number, so assume 0 if there
+            // was any delivery.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
             *self = Self {
                 first_delivery: changes.first_delivery.or(unknown),
@@ -216,7 +218,8 @@ impl Queue {
                 self.note_error(offset, &reason);
             }
         }
-        // A coordinator can fail between this record and those with the remaining errors.
+        // Keep the errors from before this full-state record. The coordinator may have failed
+        // before it wrote the follow-up records that hold the remaining errors.
         for (offset, earlier) in before {
             if let Some(open) = self
                 .open

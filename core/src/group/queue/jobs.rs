@@ -1,4 +1,4 @@
-//! A queue's open jobs, as operators see them.
+//! Listing and retrying a queue's open jobs, for administrators.
 
 use super::{Queue, State};
 use crate::Mono;

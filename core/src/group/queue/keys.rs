@@ -25,11 +25,12 @@ pub(super) struct Key {
     pub(super) open: u32,
     /// The record that may be delivered next, with its timestamp.
     free: Option<(Offset, u64)>,
-    /// The records that wait behind the free or open one.
+    /// The records that wait behind the key's free or open record.
     held: VecDeque<(Offset, u64)>,
 }
 
-/// A partition's claim to a key. The lowest wins.
+/// A partition's claim to deliver the next record of a key. If several partitions have the key, the
+/// lowest claim wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Open,
@@ -51,7 +52,8 @@ impl Queue {
         }
     }
 
-    /// Counts a record that has become open, or an open one whose key a scan has found.
+    /// Increments a key's count of open records. Called when a record becomes open, and when a scan
+    /// finds the key of a record that is already open.
     pub(super) fn occupy(&mut self, key: u64) {
         self.keys.entry(key).or_default().open += 1;
         self.touched.push(key);
@@ -118,7 +120,7 @@ impl Queue {
         self.free.remove(&offset);
     }
 
-    /// Drops the free records before `start`, which are finished.
+    /// Drops the free records before `start`. All records before `start` are already finished.
     pub(super) fn drop_free_before(&mut self, start: Offset) {
         while let Some(first) = self.free.first_entry().filter(|first| *first.key() < start) {
             if let Some(Keyed { key, .. }) = first.remove() {
@@ -143,8 +145,9 @@ impl Queue {
 pub(in crate::group) struct KeyOrder(BTreeSet<(u64, u32)>);
 
 impl KeyOrder {
-    /// Leaves each key free in at most one partition, the one with its oldest record. While a
-    /// record of the key is open, the key is free in no partition.
+    /// Ensures that each key has a free record in at most one partition: the partition that holds
+    /// the key's oldest record. While any record of the key is open, no partition has a free record
+    /// for that key.
     pub(in crate::group) fn settle(&mut self, queues: &mut BTreeMap<u32, Queue>) {
         if queues.len() < 2 {
             return queues.values_mut().for_each(|queue| queue.touched.clear());

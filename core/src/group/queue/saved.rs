@@ -1,4 +1,5 @@
-//! A queue in a backup: which jobs are acknowledged, and how often and why the others have failed.
+//! Exports and imports a queue for backups. A backup holds which jobs are acknowledged, and the
+//! attempt count and last error of the jobs that have failed.
 
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -6,8 +7,9 @@ use crate::backup::{JobRetry, Progress, QUEUE_RANGES_MAX};
 use crate::ids::Offset;
 use crate::limits::{WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
 
-/// The maximum size of the errors that a backup keeps for one partition, in bytes of JSON. An
-/// import must fit in one request. Only texts that are full of escapes reach this limit.
+/// The maximum size of the errors that a backup keeps for one partition, in bytes of JSON. The
+/// limit exists because an import must fit in one request. Only error texts with many JSON escape
+/// sequences reach it.
 const ERROR_BYTES_MAX: usize = 8 << 20;
 
 impl Queue {

@@ -33,10 +33,12 @@ impl Queue {
     /// Returns the timestamp up to which the keys of this partition's unfinished records are known,
     /// or `None` if there is no such timestamp.
     ///
-    /// A newer record in another partition may have an older record with the same key in this one.
-    /// Once the scan has reached the end, it has seen all records from before partitions were
-    /// added. A stalled scan holds other partitions back only if the topic is known to have
-    /// `grown`. `crowded` means that the coordinator has no memory for more records.
+    /// Keyed records that are newer than this timestamp are held back in all partitions, because
+    /// this partition may still have an unscanned, older record with the same key. Once the scan
+    /// has reached the end of the log, it has seen all records that were published before
+    /// partitions were added, so nothing is held back. A stalled scan holds other partitions back
+    /// only if the topic is known to have gained partitions (`grown`). `crowded` means that the
+    /// coordinator has no memory for more records.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_at_limit() || (crowded && self.has_more());
         if self.caught_up || (stalled && !grown) {
@@ -54,7 +56,8 @@ impl Queue {
         }
         self.at_end = !found.more;
         self.unreachable = false;
-        // An older leader reports no timestamps, so there is nothing to wait for.
+        // A leader that runs an older release reports no timestamps. The scan then counts as caught
+        // up, so that it does not hold back other partitions.
         self.caught_up |= !found.more || (found.times.is_empty() && !found.records.is_empty());
         if found.log_start > self.floor {
             self.lose_before(found.log_start);
@@ -117,8 +120,8 @@ impl Queue {
         !self.attached
     }
 
-    /// Discards all scan results, so that the scan restarts as on a new coordinator. This is needed
-    /// when the selection or the order of records changes.
+    /// Discards all scan results, so that the scan restarts as it would on a new coordinator. This
+    /// is needed when there is a change in which records are selected or how they are ordered.
     pub(in crate::group) fn reset_peek(&mut self) {
         (
             self.is_peeking,
@@ -136,8 +139,9 @@ impl Queue {
         self.open.values_mut().for_each(|open| open.key = None);
     }
 
-    /// Returns the next failed record that holds back a newer one of its key, if it is time to
-    /// check that it still exists.
+    /// Returns the offset of the next failed record to probe, or `None` if no probe is due. A probe
+    /// checks that the record still exists. Only records that block a newer record with the same
+    /// key are probed.
     pub(in crate::group) fn next_probe(&mut self, now: Mono) -> Option<Offset> {
         let (due, from) = self.probe;
         if now < due {

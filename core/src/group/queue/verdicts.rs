@@ -76,8 +76,8 @@ impl Queue {
             // This delivery never reached a worker.
             Handling::Gone => self.lose(offset, attempt.saturating_sub(1)),
             Handling::Dead { reason } => self.give_up(offset, reason, true),
-            // A worker that timed out may continue, but one that failed or released the job may
-            // not.
+            // A worker that timed out may still renew the job. A worker that reported a failure or
+            // released the job may not.
             Handling::Renew if is_out || (open.alone && !open.untried) => {
                 self.set(
                     offset,
@@ -110,7 +110,7 @@ impl Queue {
     }
 
     /// Ends an open job whose record is no longer in the log. If the job has failed before, a dead
-    /// letter reports it.
+    /// letter is written to report the loss.
     pub(super) fn lose(&mut self, offset: Offset, attempts: u32) {
         if attempts == 0 {
             self.counted.expired += 1;

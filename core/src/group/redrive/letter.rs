@@ -39,7 +39,8 @@ pub struct Letter {
     /// The Kafka-specific attributes, if a Kafka client wrote the record. The code that reads the
     /// stored batch sets this field.
     pub form: Option<KafkaForm>,
-    /// Holds only this record, so that the page that it came from can be dropped.
+    /// A batch that holds only this record, so that the larger page of records that it was read
+    /// from can be freed.
     batch: Batch,
     source_partition: u32,
     job: u64,
@@ -160,7 +161,8 @@ impl Letter {
             .records()
             .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len())
             .sum();
-        // A publish does not count the quotes and escapes of a string.
+        // When a string value is published, its JSON quotes and escapes do not count toward its
+        // size.
         let is_text = record.kind == ValueKind::Json;
         let text = is_text
             .then(|| serde_json::from_slice::<String>(record.value).ok())

@@ -1,5 +1,5 @@
-//! Work queues while their topic changes: partitions are added, records are compacted away, the
-//! topic is recreated.
+//! Tests of work queues whose topic changes: partitions are added, compaction removes records, or
+//! the topic is recreated.
 
 use super::*;
 use crate::control::image::{Image, PartitionEntry, TopicConfig, TopicEntry};
@@ -17,7 +17,7 @@ struct Job {
     compacted: bool,
 }
 
-/// A coordinator and one topic. Any filter rejects key 0.
+/// A coordinator and one topic. In this simulation, records with key 0 never match a filter.
 struct Site {
     now: Mono,
     groups: Groups,
@@ -65,7 +65,7 @@ impl Site {
         self.announce();
     }
 
-    /// Fails over to a coordinator that has only a snapshot.
+    /// Fails over to a coordinator whose log contains only a snapshot.
     fn fail_over_to_snapshot(&mut self) {
         self.log = self.groups.snapshot(self.now);
         self.fail_over();

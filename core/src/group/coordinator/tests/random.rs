@@ -1,6 +1,6 @@
 //! Randomized histories of a group. Members join, send heartbeats, commit, pause and disappear.
-//! Coordinators are replaced without noticing, and appends have unknown outcomes. Every step is
-//! checked, and disabling any rule must make a check fail.
+//! Coordinators are replaced but keep running as if they still led, and appends have unknown
+//! outcomes. Every step is checked, and disabling any rule must make a check fail.
 
 use super::*;
 use crate::group::records::{Finished, Key};
@@ -124,7 +124,8 @@ impl Life {
                 }
                 Action::Expired(_) => return Err("expiry is disabled".to_owned()),
                 Action::Reload => {
-                    // Only the leader can write the barrier.
+                    // A reload starts by writing a barrier record, which only the current leader
+                    // can do.
                     if replaced {
                         self.coordinators.remove(at);
                     } else if self.without != Some(Without::Reload) {
@@ -162,8 +163,8 @@ impl Life {
                 }
                 (Some(Key::Position(position)), Some(value)) => {
                     let finished: Finished = serde_json::from_slice(value).unwrap();
-                    // Owners only commit forward, so a lower offset came from a member that had
-                    // lost the partition.
+                    // A partition's owner only commits increasing offsets, so a lower offset must
+                    // come from a member that had lost the partition.
                     let before = self.told.get(&position.2).copied().unwrap_or(-1);
                     if finished.offset < before {
                         return Err(format!(

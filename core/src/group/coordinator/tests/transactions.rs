@@ -11,7 +11,7 @@ use crate::record::transaction::{ProducerEpoch, TransactionNumber};
 
 const TIMEOUT_MS: u64 = 10_000;
 
-/// `None` while the request waits.
+/// The response to a transaction request, or `None` while the request is still waiting.
 type Reply = Option<Result<Outcome, TransactionError>>;
 
 fn id() -> TransactionalId {

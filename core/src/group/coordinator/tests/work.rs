@@ -26,7 +26,7 @@ struct Shop {
     /// Where the log starts.
     start: usize,
     keys: Vec<Option<u64>>,
-    /// The checks of [`Shop::take`] assume one partition.
+    /// The number of partitions. The checks in [`Shop::take`] assume that there is only one.
     partitions: u32,
     /// The jobs that the workers believe they hold.
     held: Vec<(Receipt, u32)>,
@@ -188,7 +188,8 @@ impl Shop {
 
     fn end_of(&mut self, offset: u64) {
         if self.perhaps.contains(&offset) {
-            // The job may have finished long ago.
+            // The job's acknowledgement got no response, so the job may have finished long ago. Its
+            // place in the order is unknown.
             return;
         }
         if let Some(key) = self.keys[usize::try_from(offset).unwrap()] {
@@ -249,7 +250,8 @@ impl Shop {
         .unwrap();
     }
 
-    /// Takes jobs, and checks that no other worker holds them or another job with the same key.
+    /// Takes jobs, and checks that no other worker holds the same job or another job with the same
+    /// key.
     fn take(&mut self, most: u32) -> Result<Worked, Broken> {
         let take = Take {
             records_max: most,

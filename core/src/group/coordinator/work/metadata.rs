@@ -1,8 +1,8 @@
 //! Tracks metadata changes of work queue topics: added partitions, deletion, and recreation under
 //! the same name.
 //!
-//! A group's settings outlive their topic and pass to the next topic with that name. Otherwise
-//! workers that keep running would receive jobs that their filter excludes.
+//! A group's settings are kept when their topic is deleted, and apply to the next topic with that
+//! name. Otherwise workers that keep running would receive jobs that their filter excludes.
 
 use super::{Of, Work};
 use crate::control::image::{Image, TopicEntry};
@@ -24,7 +24,7 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
-    /// Returns the topics for which the group has configured this topic as the dead-letter topic.
+    /// Returns the names of the topics whose dead letters the group sends to the given topic.
     pub(super) fn dead_letters_of(&self, (group, id): &Of) -> Vec<TopicName> {
         let Some(entry) = self.entry(*id) else {
             return vec![];
@@ -87,8 +87,8 @@ impl Groups {
                     self.add_queues(&of, 0);
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
-                // The name came from an earlier image, so the topic was deleted. It is not just
-                // unknown to this broker.
+                // The stored topic name came from an earlier image. So the topic was deleted, and
+                // is not merely too new for this broker's image.
                 let Some((id, _)) = settings
                     .topic_name
                     .as_ref()

@@ -1,7 +1,7 @@
 //! Expires the jobs whose records a purge has deleted.
 //!
-//! A queue also detects a deletion by scanning, but only while workers are waiting and it is below
-//! its limit of open jobs.
+//! A queue also detects deleted records when it scans the partition, but it scans only while
+//! workers are waiting and the queue is below its limit of open jobs.
 
 use crate::group::GroupReply;
 use crate::group::coordinator::Groups;

@@ -11,8 +11,8 @@ use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long a take can be held beyond its own wait while a peek has not yet shown whether there are
-/// jobs, in milliseconds from the start of the take.
+/// A take request does not time out while a peek is still determining whether there are jobs. This
+/// constant limits that extension, in milliseconds from the start of the request.
 const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
@@ -41,11 +41,11 @@ pub(super) struct Taker {
 }
 
 impl Topic {
-    /// Decides which records are free. Must run between any change of the queues and
-    /// [`Topic::take`].
+    /// Decides which records are free, meaning ready for their first delivery. Call this after any
+    /// change to the queues and before [`Topic::take`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
-        // A new partition moves keys. Their older records must be found before the newer ones are
-        // delivered.
+        // Adding a partition changes which partition some keys map to. Restart all scans, so that a
+        // key's older records are found before its newer ones are delivered.
         if self.scan == 0 || self.queues.values().any(Queue::is_new) {
             *scans += 1;
             self.scan = *scans;
@@ -77,8 +77,9 @@ impl Topic {
             Some(0) => vec![],
             Some(capacity) => {
                 let taken = self.take_in_turn(now, most.min(capacity), state, deliveries);
-                // Partitions compete for the in-flight limit. A partition that follows empty ones
-                // must not also get their turns.
+                // Partitions compete for the in-flight limit, so the next take starts after the
+                // partition that was served last. Otherwise a partition that follows empty
+                // partitions would also get their turns.
                 self.turn = taken
                     .last()
                     .map_or(self.turn, |(receipt, _)| receipt.partition);
@@ -166,7 +167,8 @@ impl Topic {
         }
     }
 
-    /// Completes the takes that have timed out with an empty response that includes the reason.
+    /// Completes the take requests that have timed out. Each gets an empty response that states why
+    /// no job was available.
     pub(super) fn dismiss(&mut self, now: Mono, served: &mut Vec<(Ticket, Worked)>) {
         if self.takers.iter().all(|taker| now < taker.until) {
             return;
@@ -198,13 +200,14 @@ impl Topic {
     }
 
     /// Returns peeks for the partitions that have few known jobs. If the coordinator holds too many
-    /// records (`full`), only for partitions that have none.
+    /// records (`full`), returns peeks only for the partitions that have no known jobs.
     pub(super) fn peek(&mut self, (group, id): &Of, full: bool) -> Vec<Peek> {
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
-                // Without a peek in flight, new records would go unnoticed.
+                // Without a peek in flight, new records would go unnoticed, so the queue can no
+                // longer assume that it is at the end of the log.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 const REBALANCE_MS: u64 = 60_000;
 
-/// A consumer. It reads its assigned partitions only after it has reconciled, and reports its
-/// partitions only when they have changed.
+/// A simulated consumer. It starts reading newly assigned partitions only when `reconcile` is
+/// called, and reports its partitions only when they have changed.
 #[derive(Clone, Debug)]
 struct Client {
     heartbeat: Heartbeat,

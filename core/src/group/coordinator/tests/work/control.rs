@@ -205,7 +205,8 @@ fn resuming_a_group_of_consumers_does_not_make_it_a_work_queue() {
     shop.request(commit(Some("gone"), None, 0)).unwrap();
     assert_eq!(shop.pause(false), Err(GroupError::NotPausable));
     assert_eq!(shop.pause(true), Err(GroupError::NotPausable));
-    // A restore and the operator send all settings.
+    // A restore from backup and the operator both send every setting, including `paused: false`.
+    // That change must be accepted.
     shop.configure(SettingsChange {
         paused: Some(false),
         max_attempts: Some(2),
