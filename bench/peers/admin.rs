@@ -83,8 +83,8 @@ pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
 /// topics share these logs, so the setting is applied before each run.
 ///
 /// # Errors
-/// Fails if a request fails, and keeps failing until the logs exist and every broker has the
-/// setting.
+/// Fails if a request fails. Also fails until the logs exist and every broker has the setting, so
+/// the caller must retry.
 pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyhow::Result<()> {
     let value = if sync { 1 } else { i64::MAX }.to_string();
     for (key_type, topic) in [(0, "__consumer_offsets"), (1, "__transaction_state")] {

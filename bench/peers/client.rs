@@ -1,4 +1,4 @@
-//! A client with one request in flight, for the loads that check the records that they read.
+//! A client with one request in flight. It is used by the loads that verify the records they read.
 
 use super::load::Protocol;
 use super::nats::SUBJECT;
@@ -32,7 +32,8 @@ enum Link {
 
 struct Http {
     sender: SendRequest<Full<Bytes>>,
-    /// Reused for every response, because allocating megabytes costs more than the broker's work.
+    /// The buffer for response bodies. It is reused, because allocating megabytes for each response
+    /// would cost more than the broker's own work.
     body: BytesMut,
 }
 
@@ -158,10 +159,11 @@ impl Client {
     }
 
     /// Reads once, advances the cursors, and calls `visit` with the partition, offset and value of
-    /// each record. A Kafka request covers all cursors, and an HTTP request the first.
+    /// each record. A Kafka request reads from all cursors. An HTTP request reads only from the
+    /// first.
     ///
     /// # Errors
-    /// When the request fails, an offset is skipped or repeated, or `visit` fails.
+    /// Fails if the request fails, an offset is skipped or repeated, or `visit` fails.
     pub(crate) async fn read(
         &mut self,
         cursors: &mut [Cursor],

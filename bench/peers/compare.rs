@@ -25,31 +25,34 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Parser)]
 #[command(name = "pubsub-bench-peers", version, verbatim_doc_comment)]
 pub(crate) struct Args {
-    /// The program `pubsub`, built for release.
+    /// Path to a release build of `pubsub`.
     #[arg(long)]
     pubsub: PathBuf,
-    /// Another build of it. The two builds swap their order in every round.
+    /// Path to a baseline build of `pubsub` to compare with. The two builds swap their order in
+    /// every round.
     #[arg(long)]
     before: Option<PathBuf>,
-    /// The program `nats-server`; without it, NATS is left out.
+    /// Path to `nats-server`. Without it, NATS is skipped.
     #[arg(long)]
     nats: Option<PathBuf>,
-    /// Directory of Kafka's jars; without it, Kafka and the loads of its Java client are left out.
+    /// Directory of Kafka's jars. Without it, Kafka and the loads that use its Java client are
+    /// skipped.
     #[arg(long)]
     kafka: Option<PathBuf>,
-    /// How often each load is put on each server.
+    /// How many times each load runs against each system.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long one load lasts, seconds.
+    /// The duration of one run of a load, in seconds.
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=300))]
     seconds: u64,
-    /// The longest time for which Kafka is warmed up for one load and partition count, seconds.
+    /// The maximum time spent warming up Kafka for one load and partition count, in seconds.
     #[arg(long, default_value_t = 120)]
     warm_up_seconds: u64,
-    /// Instead of the usual loads, so many publishers that wait for each record of 100 B.
+    /// Instead of the usual loads, run this many publishers. Each publishes one record of 100 B at
+    /// a time and waits for the acknowledgement.
     #[arg(long, value_parser = value_parser!(u32).range(1..=10_000))]
     publishers: Option<u32>,
-    /// Only loads whose name contains this text; may be repeated.
+    /// Run only the loads whose name contains this text. May be repeated.
     #[arg(long)]
     only: Vec<String>,
     /// The first of the 500 ports that the servers may use.
@@ -66,8 +69,8 @@ const WARM_UP_RUN: Duration = Duration::from_secs(2);
 /// The transaction rate is low, so the JIT compiler needs a longer run to show any progress.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
-/// Topics that together hold more payload than this are replaced before the next round, which
-/// bounds the disk space.
+/// If the topics of a load together hold more payload than this, they are replaced with empty ones
+/// before the next round. This bounds the disk space that the benchmark uses.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
 /// How much longer than planned a load may take.
 const OVERRUN_MAX: Duration = Duration::from_secs(300);
@@ -177,7 +180,8 @@ fn systems(args: &Args) -> Vec<System> {
     all.into_iter().filter_map(system).collect()
 }
 
-/// Describes the processor. Its SHA instructions matter to brokers that sign what they replicate.
+/// Describes the processor, including whether it has SHA instructions. They affect the results of
+/// brokers that sign their replication traffic.
 fn processor() -> String {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let field = |name: &str| {
@@ -252,8 +256,8 @@ impl Benchmark<'_> {
         Ok(cluster)
     }
 
-    /// Returns a primed target for each partition count and system. The targets of a system share
-    /// its cluster.
+    /// Returns a target for each partition count and system, after running the load on it for
+    /// `PRIMING`. The targets of one system share a cluster.
     async fn targets(&mut self, load: &Load) -> anyhow::Result<Vec<Target>> {
         let mut clusters = Vec::new();
         for system in self.systems.clone() {
@@ -437,7 +441,8 @@ fn order(systems: &[&str], round: u32) -> Vec<usize> {
     order
 }
 
-/// Compares the best runs, because noise on a shared machine only ever slows a run down.
+/// Returns whether the speed has stopped rising. It compares the best recent run with the best
+/// earlier run, because noise on a shared machine can only slow a run down.
 fn is_stable(speeds: &[f64]) -> bool {
     let (earlier, recent) = speeds.split_at(speeds.len().saturating_sub(STABLE_RUNS));
     let best = |speeds: &[f64]| speeds.iter().copied().fold(0.0, f64::max);

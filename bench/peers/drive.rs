@@ -144,8 +144,8 @@ impl Publisher<'_> {
     }
 }
 
-/// Returns a JSON body whose records have different keys, by which the broker spreads them over the
-/// partitions.
+/// Returns a JSON body whose records have different keys, so that the broker spreads the records
+/// over the partitions.
 fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
     let record = |key: u32| {
         [

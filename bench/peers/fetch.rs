@@ -1,7 +1,7 @@
 //! Kafka's Fetch request, and the records in its response.
 //!
-//! The batches are parsed here and not with the brokers' code, so that a bug there cannot hide
-//! itself.
+//! This module has its own batch parser. If it used the brokers' parser, a bug in that parser could
+//! go undetected.
 
 use super::kafka::list;
 use anyhow::{Context, bail, ensure};
@@ -21,7 +21,8 @@ const CHECKSUM: usize = 17;
 const ATTRIBUTES: usize = 21;
 const RECORDS: usize = 61;
 
-/// Returns the body of a request for these partitions, each from an offset.
+/// Returns the body of a Fetch request. `from` lists each partition with the offset at which to
+/// start reading.
 pub(crate) fn request(topic: &str, from: &[(u32, u64)], wait_ms: i32) -> Bytes {
     let mut body = Writer::bare();
     // A consumer request: wait for at least one byte, read uncommitted, one topic.

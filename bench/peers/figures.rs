@@ -12,7 +12,8 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Counts records that were started at `since` and have just completed.
+    /// Counts records whose operation started at `since` and has just completed, and stores its
+    /// latency.
     pub(crate) fn add(&mut self, records: u64, since: Instant) {
         self.records += records;
         self.latencies.push(since.elapsed());

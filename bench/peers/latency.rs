@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Publishers take turns, so that a slow acknowledgement does not delay the next record.
 const PUBLISHERS: u32 = 32;
-/// Time for the consumer's first request to arrive.
+/// The delay before the first publish, so that the consumer's first request reaches the broker
+/// before it.
 const HEAD_START: Duration = Duration::from_millis(10);
 const READ: ReadOptions = ReadOptions {
     binary: false,
@@ -42,8 +43,9 @@ pub(crate) async fn run(
     let publish = async |first: u32, mut client: Client| {
         for number in (first..total).step_by(PUBLISHERS as usize) {
             let mut since = begun + Duration::from_secs(number.into()) / rate;
-            // If the system under test has delayed the publisher, latency is measured from the
-            // scheduled time. The timer's own delay is not counted.
+            // If the publisher is late because the system under test was slow, latency is measured
+            // from the scheduled time. Otherwise it is measured from the end of the sleep, which
+            // excludes the timer's own delay.
             if Instant::now() < since {
                 tokio::time::sleep_until(since.into()).await;
                 since = Instant::now();

@@ -10,7 +10,8 @@ pub(crate) struct Load {
     pub(crate) work: Work,
     /// The size of a record's value.
     pub(crate) bytes: usize,
-    /// The partition counts to measure. They share their rounds, so that they can be compared.
+    /// The partition counts to measure. All of them are measured within each round, so that their
+    /// results are comparable.
     pub(crate) partitions: &'static [u32],
     pub(crate) via: Via,
     /// The protocol that is used with Pubsub.
@@ -122,7 +123,7 @@ impl Load {
         all.extend(Self::reads());
         all.push(tool("Kafka's performance tool, 100 B", 100));
         all.push(tool("Kafka's performance tool, 1 KiB", 1_024));
-        // Many producers come first, because they warm Kafka up faster.
+        // The load with many producers runs first, because it warms Kafka up faster.
         for (producers, count) in [("8 producers", 8), ("1 producer", 1)] {
             let name = format!("transactions of 100 records, {producers}, 100 B");
             let load = Self::new(&name, Work::Transactions(count), 100).over(&[6]);
@@ -176,7 +177,8 @@ impl Load {
         all
     }
 
-    /// Each backlog is larger than the brokers' cache of recent batches.
+    /// Returns the catch-up read loads. Each backlog is larger than the brokers' cache of recent
+    /// batches.
     fn reads() -> Vec<Self> {
         let load = |name, backlog, bytes| Self::new(name, Work::CatchUp(backlog), bytes);
         let remote = |load: &Self| Self {
@@ -209,7 +211,8 @@ impl Load {
             .collect()
     }
 
-    /// Returns a load of this many publishers that wait for each record.
+    /// Returns a load with this many publishers, each of which waits for an acknowledgement before
+    /// it sends the next record.
     pub(crate) fn of(publishers: u32) -> Self {
         Self::new(
             "single publishers, 100 B",
@@ -221,7 +224,8 @@ impl Load {
     /// Returns the load that warms a system up for this one.
     pub(crate) fn warm_up(&self) -> Self {
         match self.work {
-            // The tool cannot be stopped after a given time. Its producer sends batches of 16 kB.
+            // Kafka's performance tool cannot be stopped after a given time. Imitate its producer
+            // instead, which sends batches of 16 kB.
             Work::Tool => {
                 let records = u32::try_from(16_000 / self.bytes).expect("at most 16,000");
                 Self {
@@ -242,7 +246,7 @@ impl Load {
         let in_kafka = self.protocol == Protocol::Kafka;
         match (kind, self.work) {
             (Kind::Pubsub, _) => Some(self.protocol),
-            // A stream has no partitions, and its clients neither batch nor compress.
+            // A NATS stream has no partitions, and NATS clients neither batch nor compress.
             (Kind::Nats { .. }, Work::Publish(Shape::Incompressible(_)) | Work::CatchUp(_)) => None,
             (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),
             // Kafka's producer always batches, and syncing makes no difference to reads.

@@ -59,7 +59,7 @@ impl Wire for Nats {
         let line = str::from_utf8(&input[..end])?;
         let mut words = line.split(' ');
         match words.next() {
-            // MSG subject subscription length
+            // The line has the form `MSG subject subscription length`.
             Some("MSG") => {
                 let number = words
                     .next()

@@ -117,7 +117,8 @@ impl Cluster {
         eprintln!("starting {}", system.name);
         let (program, ports) = (&system.program, system.ports());
         for port in ports {
-            // Otherwise the load would go to another program that listens on this port.
+            // Check that the port is free. Otherwise the load would go to whichever program already
+            // listens on it.
             std::net::TcpListener::bind(("127.0.0.1", port)).with_context(|| {
                 format!("port {port} is not free; choose others with --port-base")
             })?;

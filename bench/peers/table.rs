@@ -1,5 +1,5 @@
-//! The results as Markdown tables. A figure is the median of the rounds, and a ratio the median of
-//! the rounds' ratios.
+//! The results as Markdown tables. Each figure is the median over all rounds. Each ratio is
+//! computed per round, and the table shows the median of those ratios.
 
 use super::figures::Figures;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::fmt;
 pub(crate) const OURS: &str = "Pubsub";
 pub(crate) const BEFORE: &str = "Pubsub before";
 
-/// Rows in the order of their first round.
+/// The result rows, in the order in which they were first measured.
 #[derive(Debug, Default)]
 pub(crate) struct Table(Vec<Row>);
 
@@ -30,8 +30,8 @@ impl Row {
         median(self.rounds.iter().map(column).collect())
     }
 
-    /// Divides each round by the same round of another row, so that drift of the machine cancels
-    /// out.
+    /// Divides each round's figure by the figure of the same round in `other`, so that changes in
+    /// the machine's speed over time cancel out.
     fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
         self.rounds
             .iter()
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn builds_are_compared_round_by_round() {
         let mut table = Table::default();
-        // The ratio of the medians would be 0.5.
+        // The median of the per-round ratios is 2, whereas the ratio of the medians would be 0.5.
         for (ours, before) in [(100.0, 50.0), (200.0, 400.0), (900.0, 450.0)] {
             table.add("load", 1, OURS, figures(ours));
             table.add("load", 1, BEFORE, figures(before));

@@ -24,7 +24,7 @@ pub(crate) struct Target {
     pub(crate) records: u64,
 }
 
-/// A broker, and the partitions for which clients use it.
+/// A broker's address, and the partitions that clients access through that broker.
 pub(crate) struct Route {
     pub(crate) address: String,
     pub(crate) partitions: Vec<u32>,

@@ -32,7 +32,8 @@ impl Producers {
         let file = source.path().join("Transactions.java");
         std::fs::write(&file, include_str!("Transactions.java"))?;
         let mut command = Command::new("java");
-        // Its log would otherwise go to the standard output, between the responses.
+        // Turn off the Java client's log, which would otherwise be mixed with the responses on
+        // standard output.
         command
             .args(["-Xmx1g", "-Dlog4j2.level=OFF", "-cp"])
             .arg(jars.join("*"))

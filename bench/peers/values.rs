@@ -2,7 +2,8 @@
 
 use anyhow::{Context, ensure};
 
-/// Xorshift: any sequence that does not compress will do.
+/// Returns pseudorandom numbers from xorshift. Their quality does not matter, as long as they do
+/// not compress.
 fn numbers(seed: u32) -> impl Iterator<Item = u64> {
     let mut state = (u64::from(seed) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     std::iter::repeat_with(move || {
@@ -13,7 +14,7 @@ fn numbers(seed: u32) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns text that resembles events, so that it compresses as they do.
+/// Returns text that resembles JSON events, so that it compresses about as well as real events.
 pub(crate) fn events(length: usize, seed: u32) -> Vec<u8> {
     let events = numbers(seed).map(|state| {
         let (order, customer, cents) = (state % 9_000_000, state / 7 % 40_000, state / 11 % 100_000);
@@ -33,16 +34,19 @@ pub(crate) fn random(length: usize, seed: u32) -> Vec<u8> {
         .collect()
 }
 
-/// Values that carry a number and are determined by it, so that a reader can check every byte.
+/// Generates values that each contain a number. The number determines the rest of the value, so a
+/// reader can check every byte.
 ///
-/// Each is a JSON string, which reaches readers unchanged in every protocol and response format.
+/// Each value is a JSON string, which reaches readers unchanged in every protocol and response
+/// format.
 pub(crate) struct Numbered {
     length: usize,
     letters: Vec<u8>,
 }
 
 const DIGITS: usize = 16;
-/// The number of different fillers; a prime.
+/// The number of different fillers, which is a prime. A filler is the text that follows the number
+/// in a value.
 const FILLERS: u16 = 65_521;
 
 impl Numbered {
@@ -70,10 +74,11 @@ impl Numbered {
         .concat()
     }
 
-    /// Returns a value's number.
+    /// Returns the number contained in a value.
     ///
     /// # Errors
-    /// When [`Self::value`] does not return these bytes for that number.
+    /// Fails if the value is corrupt, that is, if it differs from what [`Self::value`] returns for
+    /// that number.
     pub(crate) fn number(&self, value: &[u8]) -> anyhow::Result<u64> {
         let text = value
             .strip_prefix(b"\"")

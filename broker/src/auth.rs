@@ -122,8 +122,8 @@ struct Shared {
     config: AccessConfig,
     secret: Option<Arc<PeerSecret>>,
     images: watch::Receiver<Option<Arc<Image>>>,
-    /// Returns whether the image has admitted this process, and so is recent enough to justify a
-    /// denial.
+    /// Returns whether the image lists this process as admitted to the cluster. Only then is the
+    /// image recent enough to justify denying a request.
     is_admitted: Box<dyn Fn() -> bool + Send + Sync>,
     /// The credentials of accepted tokens, keyed by token. Rejected tokens are never cached.
     subjects: RwLock<HashMap<String, Credential>>,
@@ -187,8 +187,8 @@ impl Access {
         }))
     }
 
-    /// Returns whether a denial would be final. Until then, this broker may lack grants and keys
-    /// that the cluster has.
+    /// Returns whether a denial would be final. While this is false, the broker may still lack
+    /// grants and keys that the rest of the cluster has.
     pub(crate) fn is_ready(&self) -> bool {
         !self.requires_token() || (self.0.is_admitted)()
     }
@@ -405,8 +405,8 @@ impl Access {
         self.0.config.issuers.named(user.issuer())
     }
 
-    /// Returns the principal for a caller that another broker has authenticated, or that is stored
-    /// with a setting.
+    /// Returns the principal for an identity that needs no token: either another broker has
+    /// authenticated it, or it was stored as part of a setting.
     pub(crate) fn on_behalf_of(&self, identity: Identity) -> Principal {
         self.principal(None, || Ok(Credential::lasting(identity)))
     }
@@ -514,9 +514,9 @@ impl Access {
             &self.0.config.administrators,
             now_ms,
         ));
-        // Any client can invent tokens, and those must not evict valid ones from the cache. Other
-        // callers are cached even without rights, because a list request checks the rights once per
-        // topic.
+        // Do not cache unknown tokens: any client can invent them, and they would evict valid
+        // entries. Other identities are cached even if they have no rights, because a list request
+        // checks the rights once per topic.
         if rights.is_known() || !matches!(subject, Identity::Token(_)) {
             remember(
                 &self.0.rights,

@@ -3,15 +3,16 @@
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// A wall clock step of up to this many milliseconds is accepted immediately.
+/// A step (a sudden change) of the wall clock of up to this many milliseconds is accepted
+/// immediately.
 const STEP_MS_MAX: u64 = 2_000;
 /// A larger step is accepted once it has lasted this many milliseconds.
 const STEP_LASTS_MS: i64 = 300_000;
 /// For this many milliseconds after the machine has booted, every step is accepted immediately,
 /// because that is when its clock is set.
 const BOOTING_MS: i64 = 600_000;
-/// Nothing is deleted by age while the trusted time is more than this many milliseconds away from
-/// the start time plus the elapsed time.
+/// Deletion by age is suspended while the trusted time differs by more than this many milliseconds
+/// from the expected time, which is the time at startup plus the time elapsed since.
 const JUMP_MS_MAX: u64 = 3_600_000;
 
 /// A monotonic clock that keeps running while the machine is suspended, as the wall clock does.
@@ -76,13 +77,13 @@ pub(crate) fn deletion_ms() -> Option<i64> {
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
 }
 
-/// The trusted time is the steady clock plus an offset. A clock that was wrong from the start
-/// cannot be recognized.
+/// Computes the trusted time, which is the steady clock plus an offset. It cannot detect a wall
+/// clock that was already wrong at startup.
 struct Clock {
     offset_at_start: i64,
     offset: i64,
-    /// A step that is not accepted yet: the offset that the wall clock now shows, and the steady
-    /// time at which it first did.
+    /// A step that is not accepted yet: the wall clock's new offset from the steady clock, and the
+    /// steady time at which that offset was first seen.
     step: Option<(i64, i64)>,
 }
 

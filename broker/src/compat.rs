@@ -1,5 +1,5 @@
-//! Translates typed requests for brokers of 0.2.0, which instead send client API requests over
-//! links.
+//! Translates typed peer requests for brokers of release 0.2.0. That release has no typed requests,
+//! and uses client API requests over links instead.
 
 pub(crate) mod fetch;
 pub(crate) mod tunnel;
@@ -73,8 +73,9 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
     let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     let (method, path, body) = match request {
         Request::ListOffset(at, start) => {
-            // 0.2.0 rejects timestamps that look as if they were in another unit. Such times are
-            // long before, or long after, any record.
+            // Release 0.2.0 rejects a timestamp that looks as if it were not in milliseconds. Such
+            // a time is long before or long after any record, so request the earliest or latest
+            // offset instead.
             let unit = if let Start::Timestamp(ms) = start {
                 time_meant(i128::from(*ms))
             } else {
@@ -152,7 +153,8 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
 /// A method, a path with its query, and a body.
 type Route = (&'static str, String, Value);
 
-/// Returns `None` for a change that the previous release does not know.
+/// Returns the HTTP request for a change, or `None` if the previous release does not support the
+/// change.
 fn change_route(change: &Change) -> Option<Route> {
     Some(match change {
         Change::SetTenant(..) | Change::DeleteTenant(_) => return None,
@@ -261,7 +263,8 @@ fn topic_route(name: &TopicName, change: &TopicChange) -> Option<Route> {
     })
 }
 
-/// Returns the route for several changes, which are all creations.
+/// Returns the route that creates several topics at once, or `None` unless every change creates a
+/// topic.
 fn batch_route(changes: &[Change]) -> Option<Route> {
     let (mut topics, mut take) = (Vec::new(), false);
     for change in changes {
@@ -338,7 +341,7 @@ fn results(
 ) -> Option<Vec<Result<Applied, Problem>>> {
     if let [change] = changes {
         let body: Value = serde_json::from_slice(body).ok()?;
-        // Responses about replicas do not have the topic's id.
+        // Responses to replica changes do not include the topic's id, so look it up in the image.
         let known = match change {
             Change::Topic { name, .. } => image.topic_by_name(name).map(|(id, _)| id),
             _ => None,

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// Brokers register with discovery every 8 to 12 s. The rest allows for a failed attempt.
+/// The default bootstrap delay. It lets running brokers register with discovery, which they do
+/// every 8 to 12 seconds, and leaves time for one failed attempt.
 const BOOTSTRAP_DELAY_MS: u64 = 20_000;
 
 /// One broker of a Pubsub cluster.
@@ -245,7 +246,7 @@ pub struct Config {
     /// Previous keys that older records may be encrypted with.
     pub storage_keys_old: Vec<StorageKey>,
     /// Publishes are rejected if fewer bytes than this are free. With `None`, the threshold is 5 %
-    /// of the file system or 256 MiB.
+    /// of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
     /// Rewrite every segment that holds deleted records.
     pub vacuum: bool,
@@ -267,7 +268,7 @@ pub struct Config {
     pub node: Option<String>,
     /// Whether to hand the controller role to a broker with a higher id when that broker rejoins.
     pub preempt: bool,
-    /// Whether a change of the brokers starts a rebalance.
+    /// Whether a rebalance starts automatically when brokers are added or drained.
     pub balance: BalanceMode,
     /// Multiplies every timeout.
     pub timeout_scale: u32,
@@ -460,8 +461,8 @@ impl Config {
     }
 }
 
-/// Returns the delay as given, or its default. A cluster on loopback is for development, where a
-/// fast start matters more.
+/// Returns the configured bootstrap delay, or its default. On a loopback address the default is
+/// zero, because such a cluster is for development and should start quickly.
 fn bootstrap_delay_ms(given: Option<u64>, peer_host: IpAddr) -> u64 {
     given.unwrap_or(if peer_host.is_loopback() {
         0

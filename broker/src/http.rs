@@ -213,8 +213,8 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     } else {
         router
     };
-    // This layer is outside the CORS layer. That layer knows only the configured origins, and would
-    // otherwise handle preflight requests from pages served by other brokers.
+    // This layer must run before the CORS layer. The CORS layer knows only the configured origins,
+    // and would otherwise handle the preflight requests from pages that other brokers serve.
     let router = router.layer(from_fn_with_state(
         Arc::new(origins),
         origin::refuse_foreign,
@@ -316,8 +316,9 @@ impl Stamp {
         }
     }
 
-    /// Authenticates a request. A broker of 0.2.0 has already authorized the requests that it
-    /// forwards, and does not include the principal.
+    /// Authenticates a request and returns its context. A request that a broker of 0.2.0 forwards
+    /// runs as the system principal, because that broker has already authorized it and does not
+    /// send the caller's identity.
     fn context(&self, request: &Request, id: &HeaderValue) -> Context {
         let (headers, via) = (request.headers(), request.extensions().get().copied());
         let cx = match &self.access {
@@ -410,7 +411,8 @@ impl Stamp {
             let status = response.status().as_u16();
             tracing::debug!(request_id = ?id, %method, route, status, "request was not served");
         }
-        // Keeps HTTP/2 from indexing a value that never repeats, which would evict those that do.
+        // Keep the id out of the HTTP/2 header compression table. It never repeats, and would evict
+        // values that do.
         id.set_sensitive(true);
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(REQUEST_ID_HEADER), id);
@@ -425,8 +427,8 @@ impl Stamp {
         response
     }
 
-    /// Closes a connection on which a retry would fail too, so that a load balancer can choose
-    /// another broker.
+    /// Closes the connection if a retry on it would also fail, because this broker is cut off or
+    /// over its connection limit. A load balancer can then choose another broker.
     fn close_if_unusable(
         &self,
         connection: &Connection,

@@ -40,8 +40,8 @@ pub(super) struct Accounts {
 
 impl Accounts {
     pub(super) fn parse(json: Arc<Value>) -> Self {
-        // Only an older controller accepts data that does not parse. In that case no token is
-        // valid.
+        // Data that does not parse can only have been accepted by a controller of an older release.
+        // With such data, no token is valid.
         let supplied = AccountKeys::deserialize(&*json).unwrap_or_default();
         Self {
             keys: KeySet::parse(&supplied.keys),
@@ -80,8 +80,8 @@ impl Accounts {
                 }
             })?;
         let (claims, own) = (&token.claims, &token.claims["kubernetes.io"]);
-        // Kubernetes may issue a token that is valid for a year but should be renewed after an
-        // hour.
+        // Kubernetes may issue a token that is valid for a year but should be renewed after an hour
+        // (`warnafter`). Use the earlier of the two times.
         let ends_ms = [&claims["exp"], &own["warnafter"]]
             .into_iter()
             .filter_map(jwt::end_ms)

@@ -124,7 +124,8 @@ impl Key {
 pub(super) struct KeySet(Vec<Key>);
 
 impl KeySet {
-    /// Skips keys that cannot verify a signature, such as those for encryption.
+    /// Parses a list of JSON web keys. Skips keys that cannot verify a signature, such as
+    /// encryption keys.
     pub(super) fn parse(keys: &[Value]) -> Self {
         provider::install();
         Self(keys.iter().filter_map(Key::parse).collect())
@@ -134,8 +135,8 @@ impl KeySet {
         self.0.iter().any(|key| *key.fingerprint == *fingerprint)
     }
 
-    /// Checks a token's signature, times, audience and, unless `issuers` is empty, issuer. Returns
-    /// its key's fingerprint.
+    /// Checks a token's signature, validity period and audience. Also checks its issuer, unless
+    /// `issuers` is empty. Returns the fingerprint of the signing key.
     pub(super) fn verify(
         &self,
         token: &Unverified<'_>,

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The minimum interval between two fetches. Any client can trigger a fetch with an invented key
-/// id.
+/// The minimum interval between two fetches of an issuer's keys. It is needed because any client
+/// can trigger a fetch by sending an invented key id.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 /// The maximum interval between two fetches, which bounds how long a removed key stays valid.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -92,8 +92,8 @@ impl Issuers {
     }
 }
 
-/// An issuer's current endpoints and keys, and the numbers of the last started, finished and
-/// successful fetches. Fetches are numbered from 1.
+/// An issuer's current endpoints and keys. Fetches are numbered from 1, and the counters hold the
+/// numbers of the last fetch that started, the last that finished and the last that succeeded.
 #[derive(Default)]
 struct Known {
     published: Arc<Published>,
@@ -193,10 +193,11 @@ impl Issuer {
         })
     }
 
-    /// Like [`Issuer::pending_after`], for the fingerprint in a session's ticket.
+    /// Like [`Issuer::pending_after`], but for the key fingerprint that a session ticket contains.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
-        // If the key has just arrived, the caller only needs to retry.
+        // The key may have arrived since the caller's check. Passing 0 then makes the denial
+        // retryable.
         let succeeded = if known.keys.has(fingerprint) {
             0
         } else {
@@ -206,10 +207,11 @@ impl Issuer {
         self.pending_after(succeeded, fingerprint)
     }
 
-    /// Requests a fetch because `key` is missing from the result of fetch number `succeeded`.
-    /// Returns a retryable denial, unless that fetch started after the key was first seen. The
-    /// denial must be retryable because the key may be new, and Kafka clients give up after a
-    /// failed login.
+    /// Requests a new fetch because `key` is missing from the result of fetch number `succeeded`.
+    ///
+    /// Returns `None` if that fetch started after the key was first seen, which proves that the
+    /// issuer does not have the key. Otherwise the key may be new, and this returns a retryable
+    /// denial. A final denial would make Kafka clients give up.
     fn pending_after(&self, succeeded: u64, key: &str) -> Option<Denied> {
         let started = self.known.borrow().started;
         let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -260,7 +262,8 @@ impl Issuer {
                 None => tracing::info!(issuer, "reached an OIDC issuer again"),
             }
             let fetched = fetched.ok().map(Arc::new);
-            // Saved before use, so that a token that was accepted once is accepted after a restart.
+            // Save the keys before using them, so that a token that was accepted once is still
+            // accepted after a restart.
             if let Some(published) = &fetched
                 && (!is_saved || *published != self.known.borrow().published)
             {

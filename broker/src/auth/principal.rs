@@ -35,8 +35,8 @@ impl Principal {
         }
     }
 
-    /// Returns the identity to store with a setting. A user keeps only the groups that currently
-    /// give it rights.
+    /// Returns the identity to store as part of a setting. For a user, it includes only the groups
+    /// that currently give the user rights.
     pub(crate) fn to_store(&self) -> Option<Identity> {
         let Self::Somebody {
             access,
@@ -210,11 +210,11 @@ impl Principal {
         if access.only_warns() { Ok(()) } else { outcome }
     }
 
-    /// Checks whether a group's committed offsets in a topic may be reset or deleted, given
-    /// `manage` for the group.
+    /// Checks the topic permission that is needed to reset or delete a group's committed offsets in
+    /// that topic. The principal also needs `manage` for the group, which is not checked here.
     ///
     /// # Errors
-    /// As [`Principal::may`].
+    /// See [`Principal::may`].
     pub(crate) fn may_reset(&self, topic: &str) -> Result<(), Denied> {
         let what = What::Topic(topic);
         self.check(|subject, rights| {
@@ -252,7 +252,7 @@ impl Principal {
         self.lists(|rights| rights.monitors(What::AllTopics))
     }
 
-    /// Returns whether the principal may create a topic under at least one name.
+    /// Returns whether there is any topic name that the principal may create.
     pub(crate) fn manages_some_topic(&self) -> bool {
         self.lists(Rights::manages_some_topic)
     }
@@ -282,7 +282,8 @@ impl Principal {
     /// ticket cannot be renewed forever.
     ///
     /// # Errors
-    /// Fails if the user's groups do not fit into a cookie, even without those that no grant names.
+    /// Fails if the user's groups do not fit into a cookie, even after dropping the groups that no
+    /// grant mentions.
     pub(crate) fn session_ticket(&self, life: Duration) -> Result<Option<String>, Denied> {
         let Self::Somebody {
             access,

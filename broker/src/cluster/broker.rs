@@ -1,4 +1,5 @@
-//! The broker as its HTTP handlers see it: one cheap handle onto the tasks that own the state.
+//! The HTTP handlers' interface to the broker: a cheaply cloned handle to the tasks that own the
+//! broker's state.
 
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
@@ -100,8 +101,8 @@ pub(crate) struct Inner {
     pub(crate) started: Instant,
     /// The highest feature level that this broker has requested.
     pub(crate) needs_level: AtomicU16,
-    /// `None` once all replicas here have been in sync since the start, or have stopped making
-    /// progress.
+    /// The progress of this broker's replicas in catching up after startup. It becomes `None` once
+    /// all of them have been in sync, or have stopped making progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
 }
 
@@ -152,7 +153,8 @@ impl Broker {
         }
     }
 
-    /// Returns whether a controller is known to serve without this broker.
+    /// Returns whether this broker is cut off from the controller and knows that the other brokers
+    /// continue to serve without it.
     pub(crate) fn has_lost_controller(&self) -> bool {
         self.ends()
             .detached()
@@ -228,8 +230,9 @@ impl Broker {
             };
             drop(in_flight);
             let result = match result {
-                // A leader that was replaced without knowing it lacks the records or markers that
-                // its successor accepted, so these errors could be spurious.
+                // If this leader has been replaced without knowing it, it lacks the records or
+                // markers that the new leader accepted, and these errors could be spurious. Confirm
+                // leadership before returning them.
                 Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
                     if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Long enough for a TLS handshake with a peer whose control thread waits for a slow disk.
+/// The timeout of a membership request. It is long enough for a TLS handshake with a peer whose
+/// control thread is waiting for a slow disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Broker {
@@ -68,7 +69,8 @@ pub(crate) async fn run(
         } else {
             let sources = contact.tick(&local, &image.brokers.keys().copied().collect());
             for source in sources.into_iter().filter(|source| pending.insert(*source)) {
-                // Only the controller's view is certain to be current.
+                // Pass on this broker's view of the membership only if it is the controller,
+                // because only the controller's view is certain to be current.
                 let own = (local.controller == Some(broker.id())).then(|| local.membership.clone());
                 requests.push(async move {
                     (
@@ -117,7 +119,7 @@ async fn ask(
     let response = response.map_err(|_| NoResponse)?;
     match response.status {
         StatusCode::OK => serde_json::from_slice(&response.body).map_err(|_| NoResponse),
-        // Release 0.3.0 lacks the route.
+        // Release 0.3.0 does not have this route.
         StatusCode::NOT_FOUND => Ok(None),
         _ => Err(NoResponse),
     }

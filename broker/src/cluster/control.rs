@@ -45,12 +45,13 @@ pub(crate) enum ToControl {
     Input(Input),
     /// Admin commands to commit together, each with a channel for its outcome.
     ProposeAll(Vec<(Command, oneshot::Sender<Result<Outcome, Refusal>>)>),
-    /// Continue as the only voter, without these voters, whose volumes are lost.
+    /// Makes this broker continue as the only voter. The set lists the voters whose volumes are
+    /// lost.
     FoundAnew(
         BTreeSet<BrokerId>,
         oneshot::Sender<Result<Outcome, Refusal>>,
     ),
-    /// Hand over and stop. The sender is notified on completion.
+    /// Hands over this broker's roles and stops. The sender is notified on completion.
     Stop(oneshot::Sender<()>),
 }
 
@@ -107,8 +108,8 @@ impl ControlHandle {
             all.push((command, reply));
             outcomes.push(outcome);
         }
-        // If the task has exited, the reply channels are dropped. That is treated like a lost
-        // response, unless the commands were never sent.
+        // If the task has exited, the reply channels are dropped. The outcome is then unknown, as
+        // after a lost response, unless the commands never reached the task's inbox.
         let sent = self.inbox.send(ToControl::ProposeAll(all)).await.is_ok();
         let lost = move |_| {
             Err(if sent {
@@ -220,8 +221,8 @@ impl ControlTask {
         let mut arrived = Vec::new();
         loop {
             let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
-            // The inbox has priority: a process that was paused must handle the messages that have
-            // arrived before its timers fire.
+            // The inbox has priority. After the process was paused, the messages that arrived
+            // meanwhile must be handled before any timer fires.
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return Ok(()),
@@ -287,7 +288,8 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Returns how long the step's last write of election state took, if there was one.
+    /// Runs one step of the state machine and performs its actions. If the step wrote election
+    /// state, returns the duration of the last such write in milliseconds.
     async fn step_once(&mut self, input: Input) -> anyhow::Result<Option<u64>> {
         let (mut applied, mut took_ms) = (None, None);
         for action in self.parts.machine.step(self.now(), input) {

@@ -1,5 +1,5 @@
-//! The interface between delayed records and the rest of the broker: the topic that holds them, and
-//! how many are pending.
+//! The interface between the tasks that schedule delayed records and the rest of the broker. It
+//! provides the name of the internal topic that stores those records, and their pending counts.
 
 use pubsub_core::delay::Cancelled;
 use pubsub_core::delay::listing::Summary;
@@ -30,7 +30,7 @@ pub(crate) enum Question {
         limit: usize,
         reply: oneshot::Sender<Summary>,
     },
-    /// Returns those of `origins` that are still pending, each with its current offset.
+    /// Returns the entries of `origins` that are still pending, each with its current offset.
     Locate {
         topic: TopicId,
         origins: Vec<Offset>,
@@ -73,8 +73,8 @@ impl Delayed {
         self.counts().values().map(|(count, _)| count).sum()
     }
 
-    /// Returns the inbox of a partition's task; `None` unless the partition is led here in that
-    /// epoch, and has been replayed.
+    /// Returns the inbox of a partition's task. Returns `None` unless this broker leads the
+    /// partition in that epoch and has finished replaying it.
     pub(crate) fn task(&self, led: Led) -> Option<mpsc::Sender<Question>> {
         Some(self.counts().get(&led)?.1.clone())
     }
@@ -114,8 +114,8 @@ impl Delayed {
             .collect()
     }
 
-    /// Creates the registration of a partition, and returns it with the receiver of requests for
-    /// that partition.
+    /// Creates the handle through which a partition's task publishes its pending count. Also
+    /// returns the receiver of the requests for that task.
     pub(crate) fn show(&self, led: Led) -> (Shown, mpsc::Receiver<Question>) {
         let (asker, questions) = mpsc::channel(QUESTIONS_MAX);
         (

@@ -39,7 +39,8 @@ impl DiscoveryHandle {
     pub(crate) async fn learn(&self, map: DiscoveryMap) {
         self.endpoints.learn_discovery(&map.brokers);
         let known = self.endpoints.discovered();
-        // The control task exits only with the process.
+        // The send result can be ignored, because the control task exits only when the process
+        // does.
         let _ = self
             .control
             .send(ToControl::Input(Input::Peers(known)))
@@ -52,7 +53,8 @@ impl DiscoveryHandle {
             .genesis_voters
             .filter(|list| list.len() <= DISCOVERY_BROKERS_MAX)
         {
-            // The control task exits only with the process.
+            // The send result can be ignored, because the control task exits only when the process
+            // does.
             let _ = self
                 .control
                 .send(ToControl::Input(Input::Genesis(founders)))
@@ -104,7 +106,8 @@ pub(crate) async fn register(
             // from an instance that already knows this broker.
             futures::FutureExt::now_or_never(handle.register.notified());
         } else {
-            // The control task exits only with the process.
+            // The send result can be ignored, because the control task exits only when the process
+            // does.
             let _ = handle
                 .control
                 .send(ToControl::Input(Input::Discovery { responded: false }))

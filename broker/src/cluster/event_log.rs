@@ -1,6 +1,7 @@
 //! Log messages about changes in the cluster. One image may change a thousand partitions, so the
-//! events are summarized: one line for what happened to a broker and its consequences, and a
-//! summary of the rest. Individual events are logged at DEBUG.
+//! events are summarized. Each event that concerns a broker gets one line, which includes its
+//! effects on partitions. The remaining changes get a summary. Individual events are logged at
+//! DEBUG.
 
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Event, IsrCause, Risks};
@@ -25,14 +26,14 @@ impl Line {
     }
 }
 
-/// The state that is kept between changes.
+/// The state that the event log keeps from one cluster change to the next.
 #[derive(Debug, Default)]
 pub(crate) struct News {
     /// Brokers that have returned and have not caught up yet.
     returning: BTreeSet<BrokerId>,
     /// Seconds without a controller.
     headless: u32,
-    /// The warnings about shared nodes that were logged last.
+    /// The most recently logged warnings about voters that share a node.
     shared_nodes: Vec<String>,
 }
 
@@ -62,7 +63,8 @@ impl News {
         })
     }
 
-    /// Warns of voters that share a node, once for each placement.
+    /// Returns warnings about voters that share a node. A warning is not repeated while the
+    /// placement stays the same.
     pub(crate) fn placement(&mut self, risks: &Risks) -> Vec<Line> {
         let before = std::mem::replace(&mut self.shared_nodes, risks.node_warnings().collect());
         self.shared_nodes

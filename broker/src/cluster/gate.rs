@@ -1,4 +1,5 @@
-//! Which partitions are paused for a handover, and which have publishes in flight.
+//! Tracks which partitions are paused for a leadership handover, and which have publishes in
+//! flight.
 
 use pubsub_core::ids::{LeaderEpoch, TopicPartition};
 use pubsub_core::wire::internal::Pause;
@@ -19,7 +20,7 @@ pub(crate) struct PauseRequest {
     pub(crate) pause: Pause,
     /// How long to wait for the publishes in flight.
     pub(crate) wait: Duration,
-    /// When to accept publishes again if leadership has not moved.
+    /// How long the pause lasts. If leadership has not moved by then, publishes are accepted again.
     pub(crate) lasts: Duration,
 }
 
@@ -35,7 +36,7 @@ struct State {
     closed_until: Option<Instant>,
 }
 
-/// Counts a publish as in flight until it is dropped.
+/// A guard that counts one publish as in flight until the guard is dropped.
 pub(crate) struct InFlight(Gate, TopicPartition);
 
 impl Gate {
@@ -77,7 +78,7 @@ impl Gate {
         let (mut state, now) = (self.state(), Instant::now());
         state.paused.retain(|_, (_, until)| now < *until);
         for (partition, epoch) in terms {
-            // A delayed request must not replace the pause of a later term.
+            // A pause request that arrives late must not replace the pause of a later leader epoch.
             let paused = state.paused.entry(*partition).or_insert((*epoch, now));
             *paused = (*paused).max((*epoch, now + lasts));
         }

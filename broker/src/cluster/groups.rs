@@ -30,7 +30,8 @@ const FIND_COORDINATOR: Duration = Duration::from_secs(4);
 /// A request stops trying this long before its caller's deadline, so that the error still reaches
 /// the caller.
 const LAST_WORD: Duration = Duration::from_millis(150);
-/// The timeout of one attempt at a coordinator. A commit waits for the slowest in-sync replica.
+/// The timeout of one attempt to send a request to a coordinator. It must allow for a commit, which
+/// waits for the slowest in-sync replica.
 const ONE_TRY: Duration = Duration::from_secs(6);
 
 #[allow(clippy::large_enum_variant, reason = "most messages are requests")]
@@ -39,8 +40,8 @@ enum ToGroups {
     Places(oneshot::Sender<BTreeMap<u32, Places>>),
     /// The replay of a partition in this leader epoch has finished. `None` means that it failed.
     Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
-    /// An action started in this leader epoch has finished. A handover waits until its outcome is
-    /// handled.
+    /// An action that was started in this leader epoch has finished. The `InFlight` guard makes a
+    /// handover wait until the action's outcome has been handled.
     Finished(u32, LeaderEpoch, Box<Input>, Option<super::gate::InFlight>),
 }
 
@@ -157,7 +158,8 @@ impl GroupsHandle {
             };
             match answer {
                 Err(GroupError::Unavailable) if Instant::now() < deadline => {
-                    // A later commit of the same reader may overtake this request while it waits.
+                    // Mark the request as a retry, because a later commit of the same reader may
+                    // overtake it during the pause.
                     request.sent_again();
                     let pause = tokio::time::sleep(Duration::from_millis(50));
                     tokio::select! { _ = images.changed() => {} () = pause => {} }
@@ -197,7 +199,8 @@ async fn listed(
     let (mut names, mut all_active, mut transactions) =
         (BTreeSet::new(), Vec::new(), BTreeMap::new());
     let lists = match request {
-        // The first error must not cancel the notices to the other coordinators.
+        // Wait for all coordinators, so that an error from one does not cancel the purge notices to
+        // the others.
         GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
         _ => try_join_all(lists).await,
     };

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two checks of paused partitions. Polling keeps notifications off the path of every
-/// publish.
+/// The interval between checks of whether the paused partitions are idle. They are polled so that
+/// publishes do not have to send notifications.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
-/// Serves the controller's requests until cancelled.
+/// Serves the controller's pause requests until cancelled.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let mut requests = broker.inner.control.pauses.subscribe();
     let mut serving = FuturesUnordered::new();
@@ -48,7 +48,7 @@ async fn serve(
         partitions,
         ..request
     });
-    // The control task exits only with the process.
+    // The send result can be ignored, because the control task exits only when the process does.
     let _ = broker
         .inner
         .control
@@ -60,8 +60,8 @@ async fn serve(
 /// Pauses every partition that this broker leads. Returns whether all of them became idle within
 /// `wait`.
 pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) -> bool {
-    // A topic that was just created may have partitions that this broker starts to lead in a
-    // moment.
+    // Close the gate for all partitions, because this broker may be about to start leading
+    // partitions of a topic that was just created.
     broker.inner.replicas.gate.close(lasts);
     let led = broker
         .views()
@@ -84,9 +84,9 @@ async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term
                 return false;
             };
             let view = view.borrow();
-            // Records with `acks=leader` or `acks=none` are acknowledged before the next leader has
-            // them. The log end is read once, because some of the broker's own appends are not
-            // paused.
+            // Also wait for the high watermark, because records with `acks=leader` or `acks=none`
+            // are acknowledged before the next leader has them. The log end is read only once,
+            // because some of the broker's own appends continue during the pause.
             view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
         });
         idle.extend(done.map(|(term, _)| term));

@@ -1,7 +1,7 @@
 //! The task that owns the health monitor, and carries notices between brokers.
 //!
-//! It has its own thread and never waits for the disk or for another task, so that a broker whose
-//! writes hang still reports that.
+//! It has its own thread and never waits for the disk or for another task, so that a broker can
+//! still report that its disk writes hang.
 
 mod outboxes;
 mod probe;

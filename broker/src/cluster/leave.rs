@@ -1,5 +1,6 @@
-//! The check before a shutdown. The program that stops a broker first asks whether the cluster can
-//! do without it. Brokers notify each other, so that none waits for a broker that is also stopping.
+//! The safety check before a shutdown. The program that stops a broker first asks that broker
+//! whether the cluster can do without it. Brokers notify each other of pending stops, so that no
+//! broker waits for another that is also stopping.
 
 use crate::cluster::control::ControlHandle;
 use crate::peer::endpoints::Endpoints;
@@ -18,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The timeout for another broker's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// The minimum time between the first request and the permission to stop. Two brokers that are
-/// stopped at the same time have heard from each other by then.
+/// The minimum time between the first stop request and the permission to stop. It gives two brokers
+/// that are stopped at the same time enough time to notify each other.
 const HEARD_AFTER: Duration = Duration::from_secs(2);
 /// How long a broker's intent to stop stays valid unless it is repeated.
 const LASTS: Duration = Duration::from_secs(30);
@@ -63,7 +64,8 @@ impl State {
 }
 
 impl Leave {
-    /// `peers` must belong to the runtime on which the requests are made.
+    /// Creates the tracker. `peers` must belong to the runtime that will send the requests to other
+    /// brokers.
     pub(crate) fn new(
         me: BrokerId,
         control: &ControlHandle,
@@ -96,8 +98,8 @@ impl Leave {
     /// Records that this process is about to be stopped, and returns whether it may be stopped now.
     pub(crate) async fn ask(&self, request: LeaveRequest) -> Advice {
         let (waited, going, now) = self.begin(request.now);
-        // Read the status before the image, which is published first. A vote that was just restored
-        // then appears in at least one of them.
+        // The control task publishes the image before the status, so read them in the opposite
+        // order. A vote that was just restored then appears in at least one of them.
         let risks = self.status.borrow().risks.clone();
         let image = self.images.borrow().clone();
         let advice = match image {

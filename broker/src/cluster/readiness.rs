@@ -25,8 +25,9 @@ impl Broker {
             });
         }
 
-        // Losing contact is not enough to become unready. If no broker had a controller, all of
-        // them would leave the load balancer.
+        // A broker becomes unready only if the others serve without it, not merely because it has
+        // lost contact. Otherwise, in a cluster without a controller, all brokers would leave the
+        // load balancer.
         if self
             .ends()
             .detached()
@@ -54,8 +55,8 @@ impl Broker {
 
     /// Checks that this broker's replicas have been in sync at least once since startup. A rolling
     /// update must not stop the next broker before then. A broker that falls behind later stays
-    /// ready. Replicas that cannot catch up because the disk is full are ignored, or a full cluster
-    /// could not be restarted.
+    /// ready. Replicas that cannot catch up because the disk is full are ignored. Otherwise a
+    /// cluster with full disks could not be restarted.
     fn caught_up(&self) -> Result<(), String> {
         let mut state = self
             .inner

@@ -46,8 +46,8 @@ type AppendResult = Result<Appended, AppendError>;
 pub(crate) struct OnlyIf {
     /// The expected log end.
     pub(crate) log_end: Option<Offset>,
-    /// The expected leader epoch. A decision made in one epoch must not enter the log in a later
-    /// one.
+    /// The expected leader epoch. It prevents a record that was prepared in one epoch from being
+    /// appended in a later one.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -185,8 +185,8 @@ impl ReplicasHandle {
     }
 
     /// Returns whether this broker is confirmed to lead a partition in `leader_epoch`, meaning that
-    /// it had no successor at the time of the call. Returns `false` if it does not lead, or if that
-    /// can't be confirmed in time.
+    /// no other broker had replaced it as leader at the time of the call. Returns `false` if it
+    /// does not lead, or if that can't be confirmed in time.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -262,7 +262,8 @@ impl ReplicasHandle {
 
     /// Sends the state machine an input that has no response.
     pub(crate) async fn send(&self, input: Input) {
-        // The task exits only with the process.
+        // The send result can be ignored, because the replica task exits only when the process
+        // does.
         let _ = self.inbox.send(ToReplicas::Input(Box::new(input))).await;
     }
 
@@ -332,8 +333,8 @@ pub(crate) struct ReplicasTask {
 /// Creates the task and its handle.
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
-    // Queue this before any replicated records, which would otherwise fill the reserve of a disk
-    // that is full at startup.
+    // Queue the storage state before any replicated records can arrive. If the disk is full at
+    // startup, those records would otherwise use up its reserved space.
     let storage = Input::Storage {
         healthy: !parts.store.storage_full(),
     };
@@ -415,9 +416,10 @@ impl ReplicasTask {
         u64::try_from(self.parts.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Releases the byte permits of publishers that have stopped waiting and predate the last
-    /// sweep. A partition that can't commit must not use up the budget that all partitions share.
-    /// Newer publishers keep their permits, which bounds the data that waits for the store.
+    /// Releases the byte permits of appends whose publishers have stopped waiting, so that a
+    /// partition that can't commit does not use up the budget that all partitions share. Appends
+    /// that arrived since the last sweep keep their permits, which bounds the data that waits for
+    /// the store.
     fn sweep(&mut self) {
         let seen = self.swept;
         self.publishers
@@ -431,8 +433,8 @@ impl ReplicasTask {
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
 
-    /// Handles completed writes. Writes complete in order, so the newest id implies all earlier
-    /// ones.
+    /// Handles completed writes. Writes complete in order, so all writes up to the newest reported
+    /// id are complete.
     async fn take_written(&mut self) -> anyhow::Result<()> {
         let newest = *self.written.borrow_and_update();
         while newest.is_some_and(|id| id.0 >= self.next_written) {
@@ -644,7 +646,8 @@ impl ReplicasTask {
                 tracing::error!(%partition, from, %error, "the log could not be read for a follower");
                 vec![]
             });
-            // The task exits only with the process.
+            // The send result can be ignored, because the replica task exits only when the process
+            // does.
             let _ = replicas
                 .send(ToReplicas::Input(Box::new(Input::Loaded {
                     to,

@@ -34,11 +34,12 @@ const NEWEST_WITHIN: Duration = Duration::from_millis(250);
 /// The delay before retrying when a leader is being replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The watermarks that leaders reported, by partition. Partitions that they do not lead are
-/// omitted.
+/// The watermarks that leaders reported, by partition. A partition is omitted if the queried broker
+/// does not lead it.
 type Said = BTreeMap<TopicPartition, Watermarks>;
 
-/// A replica's watermarks. Brokers of 0.2.0 send and read only `ends`, and have no transactions.
+/// A replica's watermarks. Brokers of release 0.2.0 have no transactions, so they send and read
+/// only `ends`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
     #[serde(flatten)]
@@ -101,8 +102,8 @@ enum Unheard {
 }
 
 /// Coalesces readers' requests to one leader. Only one request is in flight at a time. Readers that
-/// arrive in the meantime share the next request, because the current response may predate an
-/// acknowledgement that they have already seen.
+/// arrive in the meantime share the next request. They cannot use the response to the current one,
+/// because it may not include a publish that they already know to be acknowledged.
 #[derive(Default)]
 struct Line {
     wanted: Mutex<BTreeSet<TopicPartition>>,
@@ -164,7 +165,8 @@ impl Ends {
         led.collect()
     }
 
-    /// Returns a partition's watermarks if that broker responds and leads it.
+    /// Returns a partition's watermarks from the broker `leader`. Returns `None` if that broker
+    /// does not respond or does not lead the partition.
     pub(crate) async fn at_leader(
         &self,
         leader: BrokerId,
@@ -282,8 +284,8 @@ impl Ends {
                 .and_then(|image| image.partition(partition)?.leader);
             if let Some(leader) = leader.filter(|leader| *leader != self.me) {
                 match self.ask_with_others(leader, partition).await {
-                    // A leader that has already been replaced may not know what its successor has
-                    // acknowledged.
+                    // Ignore a response from an older leader epoch, because a leader that has been
+                    // replaced may not know what the new leader has acknowledged.
                     Ok(Some(ends)) if ends.leader_epoch >= leader_epoch => break ends.acked_end,
                     Ok(_) | Err(Unheard::Silent) => {}
                     Err(Unheard::Unable) => return None,
@@ -319,7 +321,8 @@ impl Ends {
             tokio::task::yield_now().await;
             let asked_at = Instant::now();
             let mut wanted = std::mem::take(&mut *line.wanted.lock().expect(WHOLE));
-            // Another caller may have taken this partition from the set and then been cancelled.
+            // Insert the partition again, because another caller may have taken it from the set and
+            // then been cancelled.
             wanted.insert(partition);
             let answer = self
                 .ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN)

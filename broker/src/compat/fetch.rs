@@ -1,5 +1,5 @@
-//! Brokers of 0.2.0 read plain batches through the HTTP route of one partition, and stored ones
-//! through Kafka's requests.
+//! Fetches to and from brokers of release 0.2.0. They read plain batches through the HTTP route for
+//! a single partition, and batches in their stored form through Kafka requests.
 
 use super::{records, send};
 use crate::kafka::fetch::fetched;
@@ -170,7 +170,7 @@ async fn stored(
         .ask(to, Kind::Kafka, [body, Bytes::new()], timeout)
         .await?;
     let all = read_fetched(response).filter(|all| all.len() == fetch.partitions.len());
-    // 0.2.0 returns no records for the partitions that it did not reach.
+    // Drop the empty results, which 0.2.0 returns for the partitions that it did not get to read.
     let read = all.ok_or(LinkError::NoAnswer)?.into_iter().enumerate();
     let read = read.filter(|(_, fetched)| fetch.bytes_max == 0 || fetched.tells());
     read.map(|(index, fetched)| stored_part(fetch, index, &fetched))
@@ -217,11 +217,11 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
     Some((index, Ok(head), body.into()))
 }
 
-/// The newest version that 0.2.0 offers.
+/// The newest version of Kafka's ListOffsets request that release 0.2.0 supports.
 const LIST_OFFSETS_VERSION: i16 = 7;
 
-/// Serves a request that a broker of 0.2.0 sends on behalf of its Kafka clients. That broker has
-/// already authorized them.
+/// Serves a request that a broker of 0.2.0 sends on behalf of a Kafka client. That broker has
+/// already authorized the client.
 pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
     let image = service.cluster_layer().image();
     let topic = |at: TopicPartition| Topic::of(image.as_deref()?, at.topic);

@@ -100,18 +100,20 @@ fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
         .unwrap_or(path);
     let mut pairs = route.split('/').zip(path.split('/'));
     let (_, part) = pairs.find(|(pattern, _)| names.contains(pattern))?;
-    // A plus sign means a space only in a query. The handler acts on the name with the plus sign.
+    // In a path, unlike in a query, a plus sign is not a space. Preserve it, so that the name
+    // checked here is the name that the handler acts on.
     Some(decode(&part.replace('+', "%2B")).into_owned())
 }
 
-/// Returns the topic to which a request adds records.
+/// Returns the topic that a request adds records to, or `None` if the request adds no records.
 pub(super) fn writes_to(request: &Request, route: Option<&str>) -> Option<String> {
     let route = route.map(|route| route.strip_prefix("/v1").unwrap_or(route))?;
     let writes = matches!(
         requires(request.method(), route)?,
         Requires::Publish | Requires::Import
     );
-    // A tenant that is over its quota may still cancel delayed records.
+    // Only `POST` adds records. A `DELETE` cancels delayed records, which a tenant may do even when
+    // it is over its quota.
     segment(route, request.uri().path(), &["{topic}"])
         .filter(|_| writes && request.method() == Method::POST)
 }
@@ -149,14 +151,16 @@ pub(crate) fn check(
     };
     cx.screen(requires, topic.as_deref(), group.as_deref())
         .inspect_err(|error| {
-            // Any client can send unauthenticated requests, and they must not flood the audit log.
+            // Audit only authorization failures. Any client can send unauthenticated requests, and
+            // they must not flood the audit log.
             if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
                 cx.audit(&format!("{method} {route}"), path, Some(error));
             }
         })
 }
 
-/// Returns whether a route changes more than records and committed offsets.
+/// Returns whether requests to a route are audited, which is the case if the route changes anything
+/// other than records and committed offsets.
 fn is_audited(method: &Method, route: &str) -> bool {
     let reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(method);
     let is_administrative = ["/admin/", "/groups/", "/session"]

@@ -40,8 +40,8 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     let ms = query
         .number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX)
         .unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
-    // The forwarding broker uses the same timeout, so this broker's response must arrive before
-    // that expires.
+    // Shorten the timeout of a forwarded request. The forwarding broker uses the same timeout, and
+    // must receive this broker's response before it expires.
     let ms = if call.cx.is_forwarded() {
         ms - (ms / 10).min(200)
     } else {
@@ -56,7 +56,8 @@ pub(crate) struct Admin {
     app: App,
     whole: Whole,
     deadline: Instant,
-    /// The controller rejects a change to a topic that has a different owner.
+    /// The expected owner of the topic. The controller rejects the change if the topic has a
+    /// different owner.
     owner_uid: Option<String>,
 }
 
@@ -74,8 +75,8 @@ impl FromRequest<App> for Admin {
 }
 
 impl Admin {
-    /// Reads the common parameters and the route's `own`, and reports all validation errors
-    /// together.
+    /// Parses the common query parameters, calls `own` to parse the route-specific ones, and
+    /// reports all validation errors together.
     fn with<T>(
         app: App,
         whole: Whole,
@@ -169,8 +170,8 @@ pub(crate) async fn alter(
         ..
     } = admin.whole.json()?;
     let name = changeable(name, "path")?;
-    // Read the old state now, not from the image of the last attempt, because an earlier attempt
-    // may have made the change.
+    // Read the topic's old state before the first attempt. If the change is retried, the image that
+    // the last attempt starts from may already contain it.
     let before = admin
         .app
         .topic(&admin.whole.cx, name.as_str())

@@ -64,8 +64,8 @@ fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
     }
 }
 
-/// Adds `paused` to the schema of a take response. The field can't be added to the released Rust
-/// type.
+/// Adds `paused` to the schema of a take response. The field can't be added to the Rust type,
+/// because that type is part of a released API.
 fn add_paused(document: &mut utoipa::openapi::OpenApi) {
     let taken = document
         .components
@@ -149,8 +149,8 @@ pub(crate) async fn page() -> Html<&'static str> {
     Html(PAGE.as_str())
 }
 
-/// The documentation page. It has an anchor for every error code, which is what a problem's `type`
-/// points to.
+/// The documentation page. It has an anchor for every error code, and the `type` field of an error
+/// response links to that anchor.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
     let released = ErrorCode::ALL

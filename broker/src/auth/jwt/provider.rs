@@ -1,5 +1,5 @@
-//! Signature checks for the `jsonwebtoken` crate on `ring`, so that the program needs no second
-//! cryptography library.
+//! Implements the signature checks of the `jsonwebtoken` crate with `ring`, so that the program
+//! needs no second cryptography library.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result};
@@ -18,7 +18,7 @@ static PROVIDER: CryptoProvider = CryptoProvider {
 
 /// Makes `jsonwebtoken` use this provider.
 pub(super) fn install() {
-    // It fails only if it was installed before.
+    // This call fails only if a provider is already installed.
     let _ = PROVIDER.install_default();
 }
 

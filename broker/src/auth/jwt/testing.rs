@@ -7,7 +7,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Value, json};
 
-/// A new key with a key id.
+/// A newly generated signing key and its key id.
 pub(crate) struct Signer(&'static str, EcdsaKeyPair);
 
 impl Signer {

@@ -1,4 +1,5 @@
-//! The settings of one OIDC issuer, and how its claims name a user.
+//! The settings of one OIDC issuer, and how a user's name and groups are read from the claims of
+//! its tokens.
 
 use anyhow::{Context, ensure};
 use pubsub_core::access::{User, is_issuer_name};
@@ -94,8 +95,8 @@ impl IssuerConfig {
         std::iter::once("openid".to_owned()).chain(others).collect()
     }
 
-    /// Returns the user that verified claims describe, or an error message if they describe no
-    /// valid user.
+    /// Returns the user described by a token's verified claims, or an error message if the claims
+    /// describe no valid user.
     pub(super) fn user(&self, claims: &Value) -> Result<User, String> {
         let user_claim = self.user_claim.as_deref().unwrap_or("sub");
         let is_name = |name: &&str| {
@@ -106,7 +107,8 @@ impl IssuerConfig {
                 "the token's claim {user_claim} must name the user, in 1 to {USER_BYTES_MAX} bytes of text"
             )
         })?;
-        // Some issuers let users enter any email address.
+        // Some issuers let users enter any email address, so reject addresses that are marked as
+        // unverified.
         let verified = &claims["email_verified"];
         if user_claim == "email" && !(verified.is_null() || *verified == true || verified == "true")
         {

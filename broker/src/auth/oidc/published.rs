@@ -40,9 +40,9 @@ struct Keys {
 
 /// Returns the client for all requests to an issuer.
 pub(super) fn client(config: &IssuerConfig) -> anyhow::Result<reqwest::Client> {
-    // It fails only if a provider was installed before.
+    // This call fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // A redirect could lead to plain HTTP.
+    // Do not follow redirects, because a redirect could lead to plain HTTP.
     let mut builder = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(TIMEOUT);
@@ -58,7 +58,7 @@ pub(super) fn client(config: &IssuerConfig) -> anyhow::Result<reqwest::Client> {
         );
         builder = builder.tls_certs_only(certificates);
     } else if config.issuer.starts_with("http:") {
-        // The system may have no certificates to load.
+        // Plain HTTP needs no CA certificates, and the system may have none to load.
         builder = builder.tls_certs_only([]);
     }
     builder
@@ -110,8 +110,8 @@ impl Published {
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)
     }
 
-    /// Replaces the file atomically and durably, so that no crash brings a removed key back.
-    /// Blocks.
+    /// Replaces the file atomically and durably, so that a key that the issuer has removed cannot
+    /// reappear after a crash. Blocks.
     pub(super) fn save(&self, file: &Path) -> std::io::Result<()> {
         let temporary = file.with_extension("new");
         let mut new = std::fs::File::create(&temporary)?;

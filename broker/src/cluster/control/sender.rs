@@ -62,8 +62,9 @@ impl Sender {
 
             let started = Instant::now();
             self.deliver(&body, number, &mut turn).await;
-            // A timeout closes the connection. On a slow link, a fixed timeout would then expire
-            // again during every new handshake.
+            // Adapt the timeout to the duration of the last request. A timeout closes the
+            // connection, so on a slow link a fixed timeout would expire again during every new
+            // handshake.
             self.timeout =
                 (started.elapsed() * 2).clamp(base_timeout, base_timeout * TIMEOUT_GROWTH_MAX);
         }
@@ -121,7 +122,8 @@ impl Sender {
         }
         if !known.is_empty() {
             // Every address refused the connection, so the peer's process is gone. That is stronger
-            // evidence than a timeout. If the inbox is full, only a hint is lost.
+            // evidence than a timeout. The report is only a hint, so it may be dropped if the inbox
+            // is full.
             let _ = self.control.try_send(ToControl::Input(Input::Unreachable {
                 peer: self.header.to,
             }));

@@ -1,5 +1,5 @@
-//! The task that owns the state of Kafka's group members, and sends their requests to the
-//! coordinators. It checks no grants.
+//! The task that owns the state of Kafka group members, and sends their requests to the
+//! coordinators. It performs no authorization.
 
 use crate::cluster::broker::Broker;
 use futures::StreamExt;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 type Responder<T> = oneshot::Sender<Result<T, MemberError>>;
 
 enum Message {
-    /// The flag is whether the request may be forwarded to a coordinator on another broker.
+    /// The flag indicates whether the request may be forwarded to a coordinator on another broker.
     Request(Request, bool, Responder<Reply>),
     Assignment(MemberId, i32, Responder<Assignment>),
 }
@@ -53,7 +53,8 @@ impl Members {
         self.request_with(request, true).await
     }
 
-    /// As [`Members::request`]; see [`ask_with`].
+    /// Like [`Members::request`], but `forward` controls whether the request may go to another
+    /// broker. See [`ask_with`].
     pub(crate) async fn request_with(
         &self,
         request: Request,
@@ -80,7 +81,7 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
     let (mut members, started) = (classic::Members::default(), Instant::now());
     let (mut waiting, mut calls, mut tickets) = (HashMap::new(), FuturesUnordered::new(), 0);
     loop {
-        // A failed send means that the client has disconnected.
+        // Errors from sending a reply are ignored. They only mean that the client has disconnected.
         let (input, forward) = tokio::select! {
             Some(response) = calls.next() => (response, true),
             message = inbox.recv() => match message {

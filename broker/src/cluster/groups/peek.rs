@@ -68,8 +68,8 @@ pub(crate) async fn found_here(
             (seen.log_start, seen.visible_end(), seen.last_stable());
         let from = peek.from.max(log_start);
         if from < end {
-            // Thousands of groups may peek at once. A coordinator that gets no turn in time
-            // retries.
+            // Thousands of groups may peek at once, so each read needs a permit. If no permit
+            // becomes available in time, the coordinator retries the peek.
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn())
                 .await
                 .ok()?;
@@ -77,14 +77,14 @@ pub(crate) async fn found_here(
                 .read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES)
                 .await
                 .ok()?;
-            // Records that retention deleted in the meantime must not be mistaken for records that
-            // the filter excluded.
+            // Read the log start again. Records that retention deleted during the read must not be
+            // mistaken for records that the filter excluded.
             let (log_start, leader_epoch) = {
                 let now = view.borrow();
                 (now.log_start, now.leader_epoch)
             };
             if batches.is_empty() && leader_epoch != seen.leader_epoch {
-                // The log may have been truncated.
+                // The leader epoch changed during the read, so the log may have been truncated.
                 return None;
             }
             let mut found = Found {
@@ -97,8 +97,8 @@ pub(crate) async fn found_here(
             return Some(found);
         }
         if from < last_stable {
-            // A queue skips markers and aborted records immediately. Otherwise their deletion would
-            // count as lost jobs.
+            // Only transaction markers and aborted records remain here, so advance the queue past
+            // them now. Otherwise they would be counted as lost jobs when they are deleted.
             return Some(Found {
                 log_start,
                 next: last_stable,
@@ -174,7 +174,8 @@ fn extend(ranges: &mut Vec<(Offset, Offset)>, offset: Offset) {
     }
 }
 
-/// Parses a record's headers, unless they cannot matter.
+/// Parses a record's headers. Skips parsing if the filter tests no header and the record has no
+/// `GROUP_HEADER`.
 fn headers(record: &Record<'_>, filter: &[Condition]) -> Map<String, Value> {
     let needed = filter.iter().any(|condition| condition.header.is_some())
         || record

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 /// Replays a partition. Returns `None` if that failed or leadership moved in the meantime.
 ///
-/// A barrier record is appended first. Once it is committed, so are all records from earlier
-/// epochs, and any earlier appends by this broker whose outcome is unknown. No such record can
-/// follow the barrier.
+/// A barrier record is appended first. Once the barrier is committed, all records before it are
+/// committed too. That includes the records from earlier epochs, and any earlier appends by this
+/// broker whose outcome was unknown. None of those can appear after the barrier.
 pub(super) async fn load(
     replicas: ReplicasHandle,
     store: Store,

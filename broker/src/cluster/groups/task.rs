@@ -1,4 +1,4 @@
-//! The task that owns the groups coordinated here.
+//! The task that owns the state of the groups that this broker coordinates.
 
 use super::peek::PeekClient;
 use super::replay::load;
@@ -49,13 +49,15 @@ pub(crate) struct DeadLetterJob {
     pub(crate) reply: oneshot::Sender<DeadLetterOutcome>,
 }
 
-/// A transaction whose markers must be written, with a channel that is notified when they are.
+/// A transaction whose markers must be written, with a channel that is notified once they have been
+/// written.
 pub(crate) struct Decided {
     pub(crate) ending: Ending,
     pub(crate) reply: oneshot::Sender<()>,
 }
 
-/// Work that coordinators delegate to background tasks, because it needs the service.
+/// Work that coordinators delegate to background tasks. This work needs the service layer, which
+/// coordinators cannot call.
 pub(crate) struct Jobs {
     pub(crate) dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
     pub(crate) decided: mpsc::Receiver<Decided>,
@@ -268,8 +270,8 @@ impl GroupsTask {
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
             ToGroups::Finished(partition, leader_epoch, input, _in_flight) => {
-                // Ignore results from an earlier epoch. Its requests received their responses when
-                // it ended.
+                // Ignore results from an earlier leader epoch. The requests of that epoch already
+                // received responses when the epoch ended.
                 if self
                     .coordinated
                     .get(&partition)
@@ -368,7 +370,8 @@ impl GroupsTask {
                 .get(&partition)
                 .map(Coordinated::leader_epoch),
         );
-        // This rejection is definite, so the request is retried at the next coordinator.
+        // Reject requests while the partition is paused for a handover. The rejection is definite,
+        // so the caller retries at the next coordinator.
         if term
             .is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none())
         {
@@ -435,8 +438,9 @@ impl GroupsTask {
         Some(TopicPartition { topic, partition })
     }
 
-    /// Returns a partition if another broker can take it over. Otherwise its groups are served
-    /// until this broker stops.
+    /// Returns the partition if it may be paused for a handover, which requires another in-sync
+    /// replica to take it over. Without one, this broker serves the partition's groups until it
+    /// stops.
     fn pausable(&self, partition: u32) -> Option<TopicPartition> {
         let at = self.topic_partition(partition)?;
         (self.images.borrow().as_ref()?.partition(at)?.isr.len() > 1).then_some(at)
@@ -453,16 +457,17 @@ impl GroupsTask {
         let (at, pausable) = (self.topic_partition(partition), self.pausable(partition));
         let replicas = self.replicas.clone();
         self.spawn(async move {
-            // A handover waits until the responses are sent. Otherwise jobs could be reserved that
-            // no worker receives.
+            // Enter the gate, so that a handover waits until the responses are sent. Otherwise jobs
+            // could be reserved without any worker receiving them.
             let in_flight =
                 OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch)))
                     .await;
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
-                    // A later epoch has replayed newer records, and these records must not be
-                    // written after them.
+                    // Append only in this leader epoch. The coordinator of a later epoch has
+                    // already replayed the log, and these older records must not be written after
+                    // that.
                     let only_if = OnlyIf {
                         log_end: None,
                         leader_epoch: Some(leader_epoch),
@@ -581,7 +586,8 @@ impl GroupsTask {
     /// Runs `work` in the background, and puts its result into the inbox.
     fn spawn(&self, work: impl Future<Output = ToGroups> + Send + 'static) -> JoinHandle<()> {
         let to_self = self.to_self.clone();
-        // The task exits only with the process.
+        // The send result can be ignored, because the receiving task exits only when the process
+        // does.
         tokio::spawn(async move { drop(to_self.send(work.await).await) })
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 /// The maximum number of records in one batch of the internal topic. Even with the longest names,
-/// they stay below the batch size limit.
+/// this many records stay below the batch size limit.
 const BATCH_RECORDS: usize = 1_000;
 /// The maximum size of the keys and values in one batch, unless it has only one record. This leaves
 /// space for the record framing.

@@ -1,5 +1,6 @@
-//! Times a small synced write every second. Unlike the broker's own writes, it is the same on all
-//! brokers whatever their load, and it shows that an idle disk has recovered.
+//! Measures the duration of a small synced write every second. Unlike the broker's regular writes,
+//! this probe is the same on all brokers regardless of their load. It also shows when an otherwise
+//! idle disk has recovered.
 
 use crate::cluster::watchdog::WriteCounts;
 use pubsub_core::health::SAMPLE_MS;
@@ -9,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Starts probing the volume of `dir`, until the returned receiver of the durations is dropped.
+/// Starts probing the volume of `dir`, and returns a receiver of the measured durations. Probing
+/// stops when that receiver is dropped.
 pub(super) fn start(
     dir: PathBuf,
     counts: WriteCounts,
@@ -25,7 +27,8 @@ pub(super) fn start(
 
             match synced {
                 Ok(()) => drop(durations.send_replace(started.elapsed())),
-                // The store reports a disk that is full or failing.
+                // A debug message is enough, because the store already reports a full or failing
+                // disk.
                 Err(error) => tracing::debug!(%error, "the disk could not be probed"),
             }
             std::thread::sleep(Duration::from_millis(SAMPLE_MS).saturating_sub(started.elapsed()));

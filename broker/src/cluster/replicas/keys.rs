@@ -12,9 +12,9 @@ pub(super) struct FindKey {
 }
 
 impl ReplicasHandle {
-    /// Returns any use of `key` that this broker's in-sync replicas have recorded, and the version
-    /// of the image that determines which replicas those are. Returns `None` if this broker has not
-    /// joined its cluster, or is stopping.
+    /// Looks up `key` in this broker's in-sync replicas. Returns the earlier use of the key, if
+    /// any, and the version of the image that determined which replicas are in sync. Returns `None`
+    /// if this broker has not joined its cluster, or is stopping.
     pub(crate) async fn find_key(&self, key: KeyHash) -> Option<(Option<KeyUse>, At)> {
         let (reply, found) = oneshot::channel();
         self.inbox

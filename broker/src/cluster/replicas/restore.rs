@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// One or more contiguous batches. Each is appended only at its own offset, so the result of the
-/// last one applies to all.
+/// A request to restore one or more contiguous batches. A batch is appended only if the log ends at
+/// its offset, so the last batch succeeds only if all the others did. One result therefore covers
+/// them all.
 pub(super) struct Restore {
     partition: TopicPartition,
     batches: Vec<Batch>,

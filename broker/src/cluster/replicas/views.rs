@@ -30,8 +30,8 @@ impl Views {
             return;
         };
         if let Some(known) = self.read().get(&partition) {
-            // Most replicas have no reader, and a notification takes eight locks even without
-            // receivers. A new reader sees the value anyway.
+            // Notify only if there are receivers. Most replicas have none, and a notification takes
+            // eight locks even then. A reader that subscribes later still sees the new value.
             known.send_if_modified(|shown| {
                 *shown = view;
                 known.receiver_count() > 0

@@ -74,9 +74,10 @@ pub(crate) fn session_cookie(
 
 /// Returns a `Set-Cookie` header. A `life` of zero removes the cookie.
 ///
-/// Without `Path`, a browser uses the directory of the URL that it requested (RFC 6265, 5.1.4).
-/// That includes a proxy's prefix, which the broker does not know. Only a direct request to
-/// `/v1/session` needs `Path`, to cover the routes without `/v1`.
+/// The `Path` attribute is usually omitted. The browser then scopes the cookie to the directory of
+/// the URL that it requested (RFC 6265, 5.1.4), which includes any proxy prefix that the broker
+/// does not know. Only a direct request to `/v1/session` needs `Path`, so that the cookie also
+/// covers the routes without `/v1`.
 pub(crate) fn set_cookie(
     route: &MatchedPath,
     call: &Call,

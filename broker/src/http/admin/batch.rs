@@ -17,7 +17,7 @@ use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// One topic of the request, as it was given.
+/// One topic of the request: its name as the client sent it, and the result of parsing it.
 struct Item {
     given: String,
     wanted: ServiceResult<WithOptions<CreateTopicRequest>>,

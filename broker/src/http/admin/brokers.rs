@@ -1,4 +1,4 @@
-//! Routes that drain brokers and change leaders on request.
+//! Routes that let an administrator drain brokers and change partition leaders.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};

@@ -1,9 +1,10 @@
 //! Cluster events as seen by this broker, either as a list or as a live stream of server-sent
 //! events.
 //!
-//! Each broker numbers the events that it stores on its volume. An event id identifies the broker,
-//! the volume and the number. A reader that resumes on another broker therefore gets a `reset` to
-//! show that it may have missed events, instead of silently getting different ones.
+//! Each broker numbers the events that it stores on its volume. An event id consists of the broker,
+//! the volume and the number. If a reader resumes on another broker, that broker can therefore
+//! detect the foreign id. It sends a `reset` event to show that the reader may have missed events,
+//! instead of silently continuing with its own numbering.
 
 use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::slots::Slot;
@@ -29,7 +30,8 @@ use tokio::time::Instant;
 const EVENTS_DEFAULT: u32 = 100;
 /// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// The lifetime of one stream. The reader then resumes with `Last-Event-ID`.
+/// The maximum lifetime of one stream. When the stream ends, the reader reconnects and resumes with
+/// `Last-Event-ID`.
 const LIFE: Duration = Duration::from_secs(600);
 
 /// Returns cluster events, as seen by this broker.
@@ -134,8 +136,8 @@ fn reset_event(list: &EventList) -> String {
     format!("event: reset\nid: {}\ndata: {data}\n\n", list.last_id)
 }
 
-/// Returns a message that sets the reader's position without an event. If the connection breaks
-/// before the first event, the reader then misses nothing.
+/// Returns a message that sets the reader's last event id but contains no event. It lets the reader
+/// resume without missing anything if the connection breaks before the first event.
 fn place_mark(id: &str) -> String {
     format!("id: {id}\n\n")
 }

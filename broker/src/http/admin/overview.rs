@@ -129,8 +129,8 @@ impl Health {
         let risks = &seen.risks;
         let [mut offline, mut below, mut behind, mut full]: [Troubled; 4] = Default::default();
         for (at, topic, partition) in image.partitions() {
-            // An ISR at its minimum size keeps a member that is down, and writes wait for that
-            // member.
+            // Count only the ISR members that are up. An ISR never shrinks below its minimum size,
+            // so it may contain a broker that is down, and writes then wait for that broker.
             let in_sync = partition
                 .isr
                 .iter()
@@ -163,7 +163,8 @@ impl Health {
         let down: Vec<_> = image.missed().collect();
         let fine =
             seen.controller.is_some() && offline.count == 0 && below.count == 0 && full.count == 0;
-        // The image is newer than the assessment, which may still name a broker that is back.
+        // The image is newer than the health assessment, so ignore an `Unreachable` fault if the
+        // image shows that the broker is up again.
         let is_current =
             |fault: &&Fault| fault.cause != Cause::Unreachable || down.contains(&fault.broker);
         let faults: Vec<_> = assessment
@@ -201,8 +202,9 @@ impl Health {
     }
 }
 
-/// Describes each broker that restarted replicas need to compare their logs with, before one of
-/// them can lead.
+/// Returns a warning for each broker that is down and keeps partitions leaderless. The other
+/// in-sync replicas of those partitions have restarted, and must compare their logs with that
+/// broker's before one of them can lead.
 fn awaited_brokers(image: &Image) -> impl Iterator<Item = String> {
     let mut awaited = BTreeMap::<BrokerId, usize>::new();
     for (_, _, entry) in image.partitions() {

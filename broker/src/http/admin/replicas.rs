@@ -131,7 +131,8 @@ pub(crate) async fn cancel(
     Ok(answer(at, topic))
 }
 
-/// Changes a topic's replicas, and responds with those that partition 0 will have.
+/// Changes a topic's replicas, and responds with the replicas that partition 0 will have once the
+/// change is complete.
 async fn change_replicas(
     admin: Admin,
     name: String,

@@ -94,8 +94,8 @@ pub(super) fn complete(openapi: &mut OpenApi) {
     }
 }
 
-/// Describes the names in a path, unless the handler does, and the errors for a topic that does not
-/// exist.
+/// Adds descriptions of the path parameters that the handler does not document itself, and adds the
+/// errors for a topic or partition that does not exist.
 fn describe_path(operation: &mut Operation, path: &str) {
     let of_type = |kind| ObjectBuilder::new().schema_type(kind);
     let id = of_type(Type::Integer)

@@ -31,8 +31,8 @@ fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
         .find(|operation| operation.method == *method)
 }
 
-/// Validates the query parameters of a request. A forwarded request is skipped, because the
-/// forwarding broker has validated it and may run a later version.
+/// Validates the query parameters of a request. A forwarded request is not checked, because the
+/// forwarding broker has already validated it and may run a later version with more parameters.
 ///
 /// # Errors
 /// 422 for parameters that the route does not accept, and for parameters without a value.
