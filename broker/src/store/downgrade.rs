@@ -114,7 +114,8 @@ fn remove_segments(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
         sync()?;
     }
     std::fs::remove_dir_all(&paths.segments).map_err(io("remove", &paths.segments))?;
-    // A broker that was started after an interruption leaves an empty database.
+    // If a broker was started after an interrupted conversion, it has left an empty database here.
+    // Remove that database's auxiliary files before the rename replaces it.
     remove(&paths.records, &["-wal", "-shm"])?;
     sync()?;
     std::fs::rename(&copy, &paths.records).map_err(io("rename", &copy))?;
@@ -126,10 +127,10 @@ fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), Op
     let copy = schema::open_writer(path, &schema::RECORDS_FOR_ROLLBACK)?;
     let write = || -> Result<(), StoreError> {
         let shared = recover::for_reading(paths.clone(), current, &[])?;
-        // A write-ahead log would need the space twice.
+        // Turn off the write-ahead log, which would double the disk space that the copy needs.
         copy.query_one("PRAGMA journal_mode=DELETE", [], |_| Ok(()))?;
-        // The table `part` is filled by the statement for the current schema, so it temporarily
-        // needs the current columns.
+        // The statement that fills the table `part` is written for the current schema, so the table
+        // temporarily needs the current columns.
         let mut added = ADDED_COLUMNS.to_vec();
         added.retain(|(table, _)| *table == "part");
         add_columns(&copy, &added)?;

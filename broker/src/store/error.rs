@@ -168,8 +168,8 @@ pub enum OpenError {
         /// The newest schema version that this release supports.
         known: usize,
     },
-    /// One of the volume's two files is missing or from another volume. The broker would be
-    /// mistaken for a replica whose data it does not have.
+    /// One of the volume's two files is missing or from another volume. If the broker started
+    /// anyway, the cluster would assume that it holds data that it does not have.
     #[error(
         "{meta} and {records} are not from the same volume: restore the missing file, or move all files \
          out of the data directory so that this broker rejoins the cluster with no data"
@@ -180,8 +180,8 @@ pub enum OpenError {
         /// `pubsub.sqlite`.
         records: PathBuf,
     },
-    /// One of the volume's two files is an older copy. The broker would be assumed to hold more
-    /// records than it does.
+    /// One of the volume's two files is an older copy. If the broker started anyway, the cluster
+    /// would assume that it holds more records than it does.
     #[error(
         "{meta} and {records} are from different points in time: restore the most recent file, or move all \
          files out of the data directory so that this broker rejoins the cluster with no data"
@@ -240,8 +240,8 @@ impl OpenError {
         }
     }
 
-    /// Returns whether a file is corrupt, missing or outdated, provided that the directory is known
-    /// to be a broker's volume.
+    /// Returns whether the error means that a file is corrupt, missing or outdated. The result is
+    /// meaningful only if the directory is known to be a broker's volume.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(
             self,

@@ -122,8 +122,9 @@ fn page(
     let mut rows = statement.query(params![i64::try_from(after).unwrap_or(i64::MAX), limit])?;
     while let Some(row) = rows.next()? {
         page.end = unsigned(row, 0)?;
-        // An event may be stored between the two statements. Only an event that was found may raise
-        // `newest`, because the caller can pass any value as `after`.
+        // An event may have been stored since `newest` was queried, so update `newest`. Do that
+        // only for an event that was actually found, because `page.end` starts at `after`, which
+        // can be any value.
         page.newest = page.newest.max(page.end);
         // An event from another version may have a different format. Events are only displayed, so
         // it is safe to skip it.
@@ -160,9 +161,9 @@ pub(super) fn keep(
     Ok(u64::try_from(newest).unwrap_or(0))
 }
 
-/// Advances the event ids of a file that replaces a lost one past all ids of the lost file, so that
-/// readers' cursors stay valid. The current time in milliseconds is high enough, because no broker
-/// has stored an event for each millisecond since 1970.
+/// Prepares a file that replaces a lost file: makes its event ids start above all ids of the lost
+/// file, so that readers' cursors stay valid. The current time in milliseconds is high enough,
+/// because no broker has stored an event for each millisecond since 1970.
 pub(super) fn skip_lost(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "BEGIN; DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES ('event', unixepoch() * 1000); COMMIT",

@@ -40,8 +40,8 @@ pub(super) struct DeadRow {
 
 impl HeadRow {
     fn new(id: i64, part: i64, row: Row, producers: Box<[u8]>) -> Self {
-        // The data and its CRC are left out: they verify each other, and another replica can repair
-        // them.
+        // The hash omits the data and its CRC. The CRC already detects corruption of either, and
+        // the batch can then be repaired from another replica.
         let numbers = [
             id,
             part,

@@ -13,8 +13,9 @@ use uuid::Uuid;
 /// Reads the volume's identity, or initializes a new volume. Also returns the boot count last
 /// stored in the records file.
 ///
-/// Both files store the identity and the boot count. Otherwise a broker that kept its election
-/// state but lost its records, or has older ones, would be mistaken for a complete replica.
+/// Both the election state and the records file store the identity and the boot count. Without
+/// that, a broker that kept its election state, but whose records file is lost or outdated, would
+/// be mistaken for a complete replica.
 pub(super) fn identify(
     paths: &Paths,
     records: &Connection,
@@ -72,8 +73,8 @@ pub(super) fn identify(
     Ok((hard, None))
 }
 
-/// Checks that `pubsub.sqlite` belongs to an election state, which expects it to have the boot
-/// count `known`. Returns the file's actual boot count.
+/// Checks that `pubsub.sqlite` matches the election state `hard`. `known` is the boot count that
+/// the election state expects the file to have. Returns the file's actual boot count.
 pub(super) fn compare(
     paths: &Paths,
     records: &Connection,
@@ -86,7 +87,8 @@ pub(super) fn compare(
         return Err(OpenError::Torn { meta, records });
     };
 
-    // The records file is updated first, so an interrupted startup leaves its count ahead.
+    // Startup updates the records file before the election state, so after an interrupted startup
+    // the records file's count may be one ahead.
     if known.is_some() && boot != known && boot != Some(integer(hard.boot + 1)) {
         return Err(OpenError::OtherTimes { meta, records });
     }
@@ -102,8 +104,8 @@ fn stored(records: &Connection) -> rusqlite::Result<Option<(StorageId, Option<i6
 }
 
 /// Stores and syncs this startup's boot count in the records file, and returns the count that the
-/// file now has. On a full disk that is the previous count, because a broker must still start
-/// without disk space.
+/// file now has. If the disk is full, keeps and returns the previous count, because a broker must
+/// be able to start without free disk space.
 pub(super) fn count_start(
     paths: &Paths,
     records: &Connection,

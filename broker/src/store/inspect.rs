@@ -93,7 +93,8 @@ struct Source {
     sql: Connection,
     /// Each replica with its topic's name, in the order of the views.
     replicas: Vec<(String, TopicPartition)>,
-    /// A batch belongs to the chunk in which it begins.
+    /// The partition and offset range of each chunk. A batch belongs to the chunk in which it
+    /// begins.
     chunks: Vec<(TopicPartition, Range<Offset>)>,
     /// The offsets of open and aborted transactions' records, ascending.
     uncommitted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
@@ -522,7 +523,8 @@ impl Source {
     }
 }
 
-/// Returns the offsets of the batches that no marker below the high watermark commits.
+/// Returns the offset ranges of the transactional batches that have no commit marker below the high
+/// watermark.
 fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Range<Offset>> {
     let (mut commits, mut ranges) = (BTreeMap::new(), Vec::new());
     for batch in batches

@@ -26,8 +26,8 @@ use tokio::sync::Mutex;
 /// Identifies the file's format and the key of its hashes. Changing it makes brokers rebuild their
 /// indexes.
 const FORMAT: &[u8] = b"key index 2";
-/// An index that lags by at most this many offsets may use the extra memory that is withheld from
-/// indexes being rebuilt.
+/// An index that lags behind its log by at most this many offsets may use twice the usual memory
+/// for unsaved entries. An index that lags more, such as one being rebuilt, may not.
 const NEAR_OFFSETS: u64 = 10_000;
 
 /// The indexes of one volume.
@@ -244,8 +244,8 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Returns the entry of a key. The result is valid only if the index is still not discarded
-    /// afterwards.
+    /// Returns the entry of a key. The result is invalid if the index is discarded during the call,
+    /// so the caller must check for that afterwards.
     pub(super) async fn entry(
         &self,
         partition: TopicPartition,
@@ -267,7 +267,8 @@ impl KeyIndex {
         Ok(unsaved.max(saved))
     }
 
-    /// Includes the topic, so that the file does not show which topics share a key.
+    /// Hashes a record's key together with its topic id, so that the file does not show which
+    /// topics share a key.
     fn hash(&self, topic: TopicId, key: &[u8]) -> Hash {
         hash(&self.hasher, &[topic.0.as_bytes(), key])
     }

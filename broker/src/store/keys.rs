@@ -42,8 +42,9 @@ pub(super) fn bytes_by_key(
     Ok(bytes)
 }
 
-/// Counts the batches in all logs whose seal equals `seal`, up to `limit`. Reads the row headers of
-/// the segments that have held such batches.
+/// Counts the batches in all logs that are encrypted with the key numbered `seal`, or unencrypted
+/// if it is `None`. Stops at `limit`. Reads the row headers of the segments that have held such
+/// batches.
 pub(super) fn count_batches(
     shared: &Shared,
     sql: &Connection,

@@ -147,7 +147,8 @@ impl SealedWrite {
             ..draft.part
         };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start, part.verified);
-        // A write without batches has no head row in which to record the forgotten producers.
+        // Forgotten producers are normally recorded in a batch's head row. A write without batches
+        // has no such row, so it must update the table directly.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
         let removes = write.truncate_to.is_some() || forgets || !write.resolved.is_empty();
         if before.map(essentials) != Some(essentials(draft.part)) || removes {
@@ -287,8 +288,9 @@ fn truncate(
             match transaction.shared.segments.split(partition, first, end) {
                 Ok(Some([left, _])) => left,
                 Ok(None) => return inside(),
-                // Failing here would exit the process after every startup, before the batches can
-                // be repaired.
+                // The extent cannot be measured, so estimate its size and report the corruption. An
+                // error here would make the process exit after every startup, before the batches
+                // could be repaired.
                 Err(StoreError::Corrupt { .. }) => {
                     transaction.shared.corruption.add(partition, end - 1);
                     first.estimated(first.start..end)

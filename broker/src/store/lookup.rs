@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 /// Maximum number of stored bytes that one step indexes.
 const STEP_BYTES: usize = 1 << 20;
-/// Maximum number of offsets that one step indexes. Compressed batches can hold any number of keys
-/// within the byte limit.
+/// Maximum number of offsets that one step indexes. The byte limit is not enough, because
+/// compressed batches can hold any number of keys within it.
 const STEP_OFFSETS: u64 = 1 << 15;
 
 /// The reason why a replica's index cannot serve a lookup now.
@@ -99,8 +99,8 @@ impl Store {
         }
     }
 
-    /// Indexes the replica up to its current view. Returns the index's state from before that view
-    /// was taken, or `None` if the log has no records.
+    /// Indexes the replica's log up to the end of its current view. Returns the state that the
+    /// index had before the view was read, or `None` if the log has no records.
     async fn catch_up(
         &self,
         partition: TopicPartition,

@@ -40,9 +40,9 @@ impl std::fmt::Debug for MetaStore {
 }
 
 impl MetaStore {
-    /// Takes ownership of the copies. `hard` is their newer state, or the initial state of a new
-    /// volume. Increments and syncs its `boot`, together with `counted`, the boot count in the
-    /// records file.
+    /// Takes ownership of both copies of the election state. `hard` is the newer of their states,
+    /// or the initial state of a new volume. Increments `hard.boot` and syncs it together with
+    /// `counted`, which is the boot count in the records file.
     pub(super) fn start(
         copies: Copies,
         paths: Paths,
@@ -149,8 +149,8 @@ impl MetaStore {
     /// Writes both copies. If the disk is full, retries after restarting the write-ahead log, and
     /// again after deleting the ballast file.
     ///
-    /// A full disk is detected before the sync, so the outcome of such an attempt is known. A
-    /// failed sync is never retried.
+    /// Retrying after a full disk is safe, because that error occurs before the sync, so nothing
+    /// was written. A failed sync is never retried.
     fn write(&mut self, state: &State) -> Result<(), StoreError> {
         let no_room = |written: &Result<(), StoreError>| matches!(written, Err(StoreError::Sqlite(error)) if is_full(error));
         let mut written = self.write_concurrently(state);
@@ -182,14 +182,16 @@ impl MetaStore {
                 .map_err(|error| io_error(&error))?;
             let written = first.write(state);
             match copying.join().unwrap_or(Err(StoreError::Panicked)) {
-                // A full disk in the other file must not cause a failed sync to be retried.
+                // Return the copy's fatal error first. If a full-disk error from the first file
+                // masked it, the failed sync would be retried.
                 Err(error) if !error.is_passing() => Err(error),
                 copied => written.and(copied),
             }
         })
     }
 
-    /// Records a failure after which the state of the disk is unknown.
+    /// Returns `result` unchanged, and sets `failed` if it is an error that leaves the state of the
+    /// disk unknown.
     fn watched<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         self.failed |= result.as_ref().is_err_and(|error| !error.is_passing());
         result
@@ -206,8 +208,8 @@ impl MetaStore {
         self.watched(kept)
     }
 
-    /// Checkpoints and restarts the write-ahead log, so that it does not grow. Many promises then
-    /// need no more disk space than one.
+    /// Checkpoints and restarts the write-ahead log, so that it does not grow. Any number of writes
+    /// then need no more disk space than a single write.
     fn reuse_log(&self) -> Result<(), StoreError> {
         for file in &self.files {
             if !checkpoint::restart_log(&file.connection)? {
@@ -255,9 +257,9 @@ fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
         ));
     }
     let place = |hard: &Hard| hard.accepted.as_ref().map(|image| image.at);
-    // A voter that promised an epoch to a losing candidate transfers the promise to the winner once
-    // it hears from it. An epoch has only one winner, so the promise is final once an image of this
-    // epoch has been accepted.
+    // A voter that promised an epoch to a losing candidate transfers the promise to the winner when
+    // the winner contacts it. An epoch has only one winner, so the promise is final once an image
+    // of this epoch has been accepted.
     let settled = new.voted_for.is_none() || place(old).is_some_and(|at| at.epoch == old.epoch);
     let same = match (old.voted_for, new.voted_for) {
         // The candidate's storage id was not yet recorded when this promise was made.

@@ -1,5 +1,5 @@
-//! The accepted metadata image in `meta.sqlite`: a row for each topic, and a frame with all the
-//! rest.
+//! The accepted metadata image in `meta.sqlite`. Each topic has its own row, and one more row, the
+//! *frame*, holds the rest of the image.
 
 use super::numbers::signed;
 use super::{OpenError, StoreError};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Replaces the stored image, which is `before`, by `image`; writes only the topics that differ.
+/// Replaces the stored image `before` with `image`. Writes only the topics that differ.
 pub(super) fn write(
     connection: &Connection,
     before: Option<&Image>,

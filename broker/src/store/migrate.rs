@@ -13,8 +13,9 @@ use super::{checkpoint, schema};
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 
-/// In the old file, a batch's id is its replica's number shifted left by 40 bits, plus its base
-/// offset. A replica's row may lag behind its batches.
+/// Fills the new file from the old one. In the old file, a batch's id is its replica's number
+/// shifted left by 40 bits, plus its base offset. A replica's row in the old file may not reflect
+/// its newest batches.
 const COPY: &str = "
 INSERT INTO volume(one, storage_id, boot) SELECT one, storage_id, boot FROM old.volume;
 INSERT INTO epoch SELECT * FROM old.epoch;

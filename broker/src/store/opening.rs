@@ -30,7 +30,8 @@ pub(super) fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, 
     let paths = Paths::new(&config.dir);
     let lock = Arc::new(volume::take(&paths)?);
     match open_locked(&config, tuning, Arc::clone(&lock)) {
-        // A migration needs a little space, and a broker with a full disk must start to free more.
+        // If the disk is full, delete the ballast file and retry. A migration needs a little disk
+        // space, and the broker cannot free any until it has started.
         Err(OpenError::Sqlite { source, .. })
             if error::is_full(&source) && volume::drop_ballast(&paths) =>
         {
@@ -75,8 +76,8 @@ fn open_locked(
         .map_err(|source| OpenError::sqlite(&paths.records, source))?;
     let shared = Arc::new(shared);
     let readers = Readers::open(Arc::clone(&shared))?;
-    // Without a current key, records stay encrypted with an old one, and their keys must stay
-    // secret too.
+    // Fall back to an old storage key. Without a current one, existing records stay encrypted with
+    // an old one, so the index must still keep their record keys secret.
     let index_key = config.key.as_ref().or(config.keys_old.first());
     let key_index = Arc::new(KeyIndex::open(&paths, hard.storage_id, index_key));
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;

@@ -17,7 +17,7 @@ use uuid::Uuid;
 /// One stored replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Part {
-    /// The log's id. A log that starts over gets a new id.
+    /// The log's id. A log that is discarded and recreated gets a new id.
     pub(super) id: i64,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) log_start: Offset,
@@ -76,7 +76,8 @@ impl Log {
             .take_while(move |row| row.header.base < wanted.end)
     }
 
-    /// Returns the head's batches that overlap `wanted`, up to the one that reaches `bytes_max`.
+    /// Returns the head's batches that overlap `wanted`. Stops after the batch that brings the
+    /// total size to `bytes_max` or more.
     pub(super) fn head_rows(&self, wanted: Range<Offset>, bytes_max: u64) -> Vec<Row> {
         let mut bytes = 0;
         let fits = |row: &&Row| {

@@ -17,9 +17,11 @@ use uuid::Uuid;
 const PRODUCER_BYTES: usize = 22;
 const FORGOTTEN_BYTES: usize = 24;
 
-/// Encodes a batch's change to the producer state. The encoding has the batch's producer (id, epoch
-/// and first sequence; a nil id if there is none), followed by the producers whose batches below an
-/// offset are forgotten after this batch. It is empty if there is neither.
+/// Encodes a batch's change to the producer state. The encoding has two parts. The first is the
+/// batch's producer: id (nil if there is none), epoch and first sequence. The second is
+/// `forgotten`, as pairs of a producer id and an offset: after this batch, that producer's batches
+/// below that offset are forgotten. The encoding is empty if there is no producer and nothing to
+/// forget.
 pub(super) fn encode(producer: Option<Producer>, forgotten: &[(Uuid, Offset)]) -> Box<[u8]> {
     if producer.is_none() && forgotten.is_empty() {
         return Box::default();

@@ -1,4 +1,5 @@
-//! Queries about a log that use its catalog and its head, to avoid reading all of its batches.
+//! Queries that consult a log's catalog and head, so that they need not read all of the log's
+//! batches.
 
 use super::error::corrupt;
 use super::shared::Shared;
@@ -13,7 +14,8 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of bytes that a search reads at a time.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// An offset range that spans this many extents is not measured, because its reader is far behind.
+/// `count_bytes` does not measure an offset range that spans at least this many extents, because
+/// the reader of such a range is far behind.
 const COUNTED_EXTENTS_MAX: usize = 32;
 
 impl Store {
@@ -32,9 +34,9 @@ impl Store {
         query: TimeQuery,
     ) -> Result<Option<Timestamped>, StoreError> {
         let mut search = TimeSearch::new(query, offsets.clone());
-        // The catalog has only upper bounds, which deletions do not lower. So first read the most
-        // promising extent to get a real timestamp, and then read all extents that may match or
-        // exceed it.
+        // The catalog has only upper bounds of timestamps, and deletions do not lower them. So
+        // first read the extent with the highest bound, to get an actual timestamp. Then read all
+        // extents whose bound is at least that timestamp.
         if query == TimeQuery::Greatest
             && let Some(span) = self.span(partition, offsets.clone(), query).await?
         {
@@ -162,7 +164,8 @@ fn span(
     query: TimeQuery,
 ) -> Result<Option<Range<Offset>>, StoreError> {
     let truncations = shared.truncations.load(Ordering::SeqCst);
-    // Check the head first. A batch that leaves the head in the meantime is in the catalog by then.
+    // Check the head before the catalog. A batch that is flushed from the head between the two
+    // checks is then found in the catalog.
     let (part, head_start, in_head) = {
         let logs = shared.logs();
         let log = logs

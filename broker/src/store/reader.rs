@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// Up to this many uncompressed bytes of the head are read inline, because verifying them is faster
-/// than waking another thread.
+/// Reads of up to this many uncompressed bytes from the head run directly in the calling task,
+/// because verifying the bytes is faster than waking another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;
 /// Maximum number of bytes copied out of a segment while it is locked.
 const STEP_BYTES_MAX: u64 = 1 << 20;
@@ -150,7 +150,8 @@ struct Page {
     partition: TopicPartition,
     wanted: Range<Offset>,
     form: Form,
-    /// If set, the batches that this view hides are skipped.
+    /// If set, batches that this view hides from consumers (transaction markers and aborted
+    /// records) are skipped.
     view: Option<ReplicaView>,
     bytes_max: usize,
     bytes: usize,
@@ -171,7 +172,8 @@ impl Page {
             if rows.is_empty() || !self.add(shared, &rows)? {
                 return Ok(());
             }
-            // Another batch of that size would not fit, so do not read it.
+            // Assume that the next batch is as large as the last one. If a batch of that size would
+            // not fit, stop without reading it.
             if let (Form::Stored, Some(last)) = (self.form, self.batches.last())
                 && last.bytes().len() as u64 > INLINE_BYTES_MAX
                 && self.bytes + last.bytes().len() > self.bytes_max

@@ -1,7 +1,8 @@
 //! The receipts of publishes with an idempotency key: one table for all replicas, in the order of
 //! arrival.
 //!
-//! They are encrypted like batches, because a hash would confirm a guessed key or value.
+//! Receipts are encrypted like batches, because the hashes in them would let an attacker confirm a
+//! guessed key or value.
 
 use super::checkpoint;
 use super::head::Head;
@@ -15,8 +16,8 @@ use pubsub_core::ids::TopicPartition;
 use rusqlite::{Connection, params};
 use std::collections::BTreeMap;
 
-/// Replaces a batch's record count in the associated data of a ciphertext. It is unambiguous,
-/// because no batch is empty.
+/// Used instead of a batch's record count in the associated data when receipts are encrypted. No
+/// batch is empty, so encrypted receipts cannot be mistaken for a batch.
 const NO_BATCH: u32 = 0;
 
 /// A row of the table `receipt`.

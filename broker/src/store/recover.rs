@@ -45,7 +45,8 @@ pub(super) fn load_verified(
 ) -> Result<(Logs, Found), StoreError> {
     let sql = sql.unchecked_transaction()?;
     digest::verify_pages(&sql)?;
-    // On a read-only connection, SQLite's check ignores this constraint.
+    // Check the constraint on `volume.one` explicitly, because SQLite's integrity check ignores it
+    // on a read-only connection.
     if sql.query_row(
         "SELECT EXISTS(SELECT 1 FROM volume WHERE one != 1)",
         [],
@@ -55,8 +56,8 @@ pub(super) fn load_verified(
     }
     let (logs, found) = load(&sql, visit)?;
 
-    // Unlike the digest, these checks locate the corruption. They also find corruption from before
-    // the file had checksums.
+    // Unlike the digest, these checks show where the corruption is. They also find corruption that
+    // occurred before the file had checksums.
     for (partition, log) in &logs {
         check_log(&sql, *partition, log)?;
     }
@@ -223,7 +224,8 @@ pub(super) fn check_segments(
                 Err(error) if is_corruption(&error) => is_corrupt = true,
                 other => other.map_err(|source| OpenError::sqlite(&path, source))?,
             }
-            // A journal that reappeared after a power loss could invalidate what is recorded below.
+            // Make the journal's deletion durable. If the journal reappeared after a power loss,
+            // its rollback could invalidate the file size that is recorded below.
             sync_directory(&paths.segments).map_err(io("sync", &paths.segments))?;
         }
         let length = std::fs::metadata(&path).map_or(0, |found| found.len());
@@ -232,8 +234,8 @@ pub(super) fn check_segments(
             shared.suspect_segment(sql, entry.id).map_err(failed)?;
         }
         if length > entry.file_bytes {
-            // An append was synced but never committed. If the disk is full, the next startup
-            // records this instead.
+            // An append was synced to the segment but never committed to the catalog, so record the
+            // actual file size. If the disk is full, the next startup records it instead.
             let note = "UPDATE segment SET file_bytes = ?2, dead_since = coalesce(dead_since, unixepoch()) WHERE id = ?1";
             match head.commit(sql, |sql| sql.execute(note, [entry.id, integer(length)])) {
                 Err(error) if !super::error::is_full(&error) => return Err(failed(error)),

@@ -1,8 +1,8 @@
 //! Repairing a corrupt range from another replica.
 //!
-//! The catalog records which offsets an extent has, and in which leader epoch each was appended.
-//! Two logs with the same epoch at an offset have the same record there (R2), so a copy can be
-//! checked without reading the corrupt page.
+//! The catalog records which offsets an extent has, and the leader epoch in which each offset was
+//! appended. Two logs with the same epoch at an offset have the same record there (R2). Batches
+//! from another replica can therefore be validated without reading the corrupt page.
 
 use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore};
@@ -16,7 +16,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// A larger extent, such as one of a migrated file, is repaired in pieces of this size.
+/// An extent larger than this many bytes, such as one in a migrated file, is repaired in pieces of
+/// this size.
 const PIECE_BYTES: u64 = 4 << 20;
 
 /// The location of a corrupt batch.
@@ -100,9 +101,10 @@ impl Store {
             segment: piece.extent.segment,
         };
 
-        // Replicas compact independently. A range from a replica with different compaction progress
-        // could bring back a deleted key, because one side has the old value and the other has
-        // already removed the tombstone.
+        // Replicas compact independently, so copying only this range could bring back a deleted
+        // key: one replica may still have the old value while the other has already removed the
+        // tombstone. If the log is compacted and the copy differs in size from the extent, copy the
+        // whole log instead.
         let is_compacted = corrupt.is_compacted
             || piece.compacted_end.is_some()
             || self.clean(partition).await?.0.end > 0;
@@ -119,8 +121,8 @@ impl Store {
         Ok(is_done.then_some(repaired))
     }
 
-    /// Replaces all committed batches with those of the other replica. The range `last` is replaced
-    /// last.
+    /// Replaces all committed batches with those of the other replica. The offset range `last` is
+    /// replaced after all others.
     async fn copy_log<F: Future<Output = Vec<Batch>>>(
         &self,
         CorruptBatch {
@@ -153,9 +155,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Collects the batches of the extent that holds an offset. From `local_start` on, batches that
-    /// are intact locally are kept, so that two replicas with different corrupt batches can repair
-    /// each other.
+    /// Collects replacement batches for the extent that holds `offset`. At and above `local_start`,
+    /// local batches that are intact are used instead of fetched ones, so that two replicas with
+    /// different corrupt batches can repair each other.
     async fn collect<F: Future<Output = Vec<Batch>>>(
         &self,
         partition: TopicPartition,

@@ -1,6 +1,6 @@
 //! Finding the part of a log that exceeds its topic's size or age limit. Whole extents are
-//! evaluated from the catalog. Only the extent in which the limit falls is read, and only its
-//! batches that will be deleted are read in full.
+//! evaluated from the catalog alone. Only the extent in which the limit falls is read from its
+//! segment, and in that extent only the batches to be deleted are read in full.
 
 use super::catalog::{self, Extent};
 use super::error::StoreError;
@@ -14,8 +14,8 @@ use rusqlite::Connection;
 /// Maximum number of extents and batches that one scan evaluates. The next scan continues after
 /// them.
 const STEPS_MAX: usize = 100_000;
-/// An extent that covers at most `1 / SLACK_FRACTION` of the retention limit is deleted whole, and
-/// therefore slightly late.
+/// An extent that covers at most `1 / SLACK_FRACTION` of the retention limit is not split. It is
+/// deleted once all of it has expired, so its oldest batches are deleted slightly late.
 pub(crate) const SLACK_FRACTION: i64 = 100;
 
 /// A topic's retention limits for each partition.
@@ -36,8 +36,8 @@ pub(crate) struct Kept {
 pub(crate) struct Expired {
     /// The new log start, if it is later than the current one.
     pub(crate) to: Option<Offset>,
-    /// Nothing more expires by age until records with this timestamp do, in milliseconds
-    /// since 1970. `None` if no record is retained or the scan ended early.
+    /// The timestamp of the next records to expire by age, in milliseconds since 1970. `None` if no
+    /// record is retained or the scan ended early.
     pub(crate) oldest_ms: Option<i64>,
 }
 
@@ -174,7 +174,8 @@ pub(super) fn expired(
             .range(..head_first(log))
             .map(|stored| stored.row.bytes)
             .sum();
-        // An outdated row still has a valid checksum, so cap its size at the value in memory.
+        // Cap the size from the stored row at the size known in memory. The row could be outdated,
+        // which its checksum would not reveal.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
             ..Scan::new(log, kept)
@@ -192,8 +193,8 @@ pub(super) fn expired(
                 (0..extent.end, Columns::Header),
                 |row| scan.batch(&row),
             )?;
-            // The columns that the scan relied on can only be verified against the batches
-            // themselves.
+            // The scan relied on header columns, which have no checksum of their own. Verify them
+            // against the batches before those are deleted.
             shared.verify_batches(
                 partition,
                 &extent,

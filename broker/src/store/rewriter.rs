@@ -23,7 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Interval between checks for deleted batches.
 const TICK: Duration = Duration::from_secs(1);
-/// While records arrive, copying pauses for this many times the duration of each step.
+/// While new records are being written, each step of copying is followed by a pause of this many
+/// times the step's duration.
 const PAUSE_FACTOR: u32 = 3;
 
 pub(super) enum Request {
@@ -129,7 +130,8 @@ impl Rewriter {
             .is_flush_blocked
             .store(is_blocked, Ordering::Relaxed);
 
-        // The head is in memory, so it must not keep growing, whatever blocks the flush.
+        // The head is held in memory, so its size must stay bounded. Once it reaches the limit,
+        // signal that writes must be rejected, regardless of why the flush is blocked.
         let is_at_limit =
             self.turns.head_bytes.load(Ordering::Relaxed) >= 2 * self.shared.tuning.head_bytes();
         self.space.set_blocked(is_at_limit && is_full);

@@ -10,7 +10,7 @@ use pubsub_core::record::Batch;
 pub(super) const HEADER_COLUMNS: &str =
     "count, leader_epoch, base_ts, max_ts, crc, flags, seal, length(data)";
 
-/// The fields that identify a batch. The checksum covers its records, and the other fields cover
+/// The fields that identify a batch. `crc` identifies its records, and the other fields identify
 /// its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
@@ -85,7 +85,8 @@ impl Row {
         producer_ts: i64,
         found: &rusqlite::Row<'_>,
     ) -> rusqlite::Result<Self> {
-        // Data of another type fails the checksum later, and can then be repaired.
+        // If the column has the wrong type, use empty data instead of failing. The batch then fails
+        // its check later, and can be repaired.
         let data = found
             .get_ref(9)?
             .as_bytes()

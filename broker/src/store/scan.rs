@@ -36,9 +36,9 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Returns the next batches, up to the one that reaches `bytes_max`, or none at the end. If
-    /// `continues` is set, the scan also ends when the log is no longer a continuation of the
-    /// batches returned earlier.
+    /// Returns the next batches, or none at the end of the scan. Stops after the batch that brings
+    /// the total size to `bytes_max` or more. If `continues` is set, the scan also ends when the
+    /// log is no longer a continuation of the batches returned earlier.
     ///
     /// # Errors
     /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], or an SQLite error.

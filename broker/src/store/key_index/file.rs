@@ -227,8 +227,8 @@ impl IndexFile {
 
     /// Deletes a log with its entries.
     pub(super) async fn remove(&self, id: i64) -> Result<(), StoreError> {
-        // No replica has the id -1, so a broker that restarts during the removal discards the log
-        // again.
+        // First assign the log to the replica id -1, which no replica has. If the broker restarts
+        // during the removal, it then discards the log again.
         self.write(move |sql| sql.execute("UPDATE log SET part = -1 WHERE id = ?1", [id]))
             .await?;
         self.sweep(id, Offset::MAX, 0).await?;
@@ -337,8 +337,8 @@ fn stored_digest(sql: &Connection) -> rusqlite::Result<i64> {
     sql.query_row("SELECT digest FROM identity", [], |row| row.get(0))
 }
 
-/// Looks up an entry. A search that is misled by a corrupt key ends next to that key, so a miss is
-/// trusted only if both neighbors are intact.
+/// Looks up an entry. If a corrupt key misdirects the B-tree search, the search ends next to that
+/// key. A miss is therefore trusted only if the rows on both sides are intact.
 fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>> {
     const NEIGHBORS: [&str; 2] = [
         "SELECT * FROM entry WHERE (log, hash) >= (?1, ?2) ORDER BY log, hash LIMIT 1",

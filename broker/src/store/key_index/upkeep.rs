@@ -11,8 +11,8 @@ use pubsub_core::lookup::Progress;
 /// Maximum number of entries per transaction. Each entry can change a different page, so this keeps
 /// the write-ahead log at about 16 MiB.
 const SAVE_ENTRIES: usize = 4_096;
-/// Entries below the log start are removed only once the start has passed `1 / SWEEP_FRACTION` of
-/// the indexed offsets, because a sweep reads all entries.
+/// A sweep reads all entries, so it is delayed until more than `1 / SWEEP_FRACTION` of the indexed
+/// offsets are below the log start.
 const SWEEP_FRACTION: u64 = 4;
 
 impl KeyIndex {
@@ -133,8 +133,9 @@ impl KeyIndex {
             part: mark.part,
             progress,
         };
-        // Until all entries are written, a restart must read their records again, and check that
-        // the log still has them.
+        // Until the last transaction, store the old progress, so that a restart indexes these
+        // records again. Store the new `last` right away, so that a restart checks that the log
+        // still has the records of the entries written so far.
         let partial = Progress {
             last: mark.progress.last,
             ..saved
@@ -154,7 +155,8 @@ impl KeyIndex {
         if log.mark.progress == mark.progress {
             log.unsaved.clear();
         } else {
-            // Both are sorted, and memory still has every key that was saved.
+            // Remove the entries that were saved and have not changed since. One pass suffices,
+            // because both collections are sorted and `unsaved` still has every key in `entries`.
             let mut written = entries.iter().peekable();
             log.unsaved.retain(|hash, entry| {
                 written

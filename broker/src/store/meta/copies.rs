@@ -36,10 +36,10 @@ impl Copies {
     }
 
     /// Returns the newer state, preferring one that belongs to `volume`, and the boot count that
-    /// `pubsub.sqlite` had at that time.
+    /// `pubsub.sqlite` had when that state was written.
     ///
-    /// Releases that keep only one copy also count boots, so a copy that they did not update is
-    /// recognized as the older one.
+    /// Earlier releases update only `meta.sqlite`, but they also increment its boot count. A second
+    /// copy that they left unchanged is therefore recognized as the older one.
     pub(in crate::store) fn newest(
         &self,
         volume: Option<StorageId>,

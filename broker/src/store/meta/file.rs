@@ -78,7 +78,8 @@ impl MetaFile {
     }
 }
 
-/// Verifies a copy without changing it, and returns its state as [`super::Copies::newest`] does.
+/// Verifies a copy without changing it. Returns its state and boot count in the same form as
+/// [`super::Copies::newest`].
 pub(in crate::store) fn verify(path: &Path) -> Result<Option<(Hard, Option<i64>)>, OpenError> {
     let (state, _) = read_verified(&schema::open_reader(path)?, path)?;
     Ok(state.map(|state| (state.hard, state.counted)))

@@ -108,8 +108,9 @@ impl Rewriter {
     }
 }
 
-/// Removes a table's rows from a log's head, and returns the parts of `extents` that hold them.
-/// Since the copy was made, the rows may have been trimmed, truncated or moved, but not replaced.
+/// Removes a flushed table's rows from a log's head, and returns the parts of `extents` that hold
+/// those rows. Since the rows were copied into `extents`, they may have been trimmed, truncated or
+/// moved, but not replaced.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
     let mut rows = draft
         .rows()

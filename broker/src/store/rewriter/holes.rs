@@ -1,8 +1,9 @@
-//! Reclaiming the dead space of a migrated file before the whole file is dead.
+//! Reclaiming the disk space of deleted batches in a migrated file while it still holds live
+//! batches.
 //!
-//! SQLite cannot shrink that file, and on a nearly full volume there is no space for a copy. So its
-//! dead rows are deleted, and holes are punched where SQLite's freelist has leaf pages, whose
-//! content SQLite never reads (<https://sqlite.org/fileformat2.html>).
+//! SQLite cannot shrink that file, and a nearly full volume has no space for a copy. Instead, the
+//! dead rows are deleted, and holes are punched in the file at the leaf pages of SQLite's freelist.
+//! SQLite never reads the content of those pages (<https://sqlite.org/fileformat2.html>).
 
 use crate::store::catalog;
 use crate::store::error::{StoreError, io_error, is_corruption, is_passing};
@@ -21,8 +22,8 @@ const DELETED_BYTES_MAX: i64 = 8 << 20;
 pub(super) struct Holes {
     /// The trunk page to visit next; 0 between walks.
     next: u32,
-    /// `first` is the first trunk page of this walk. `last` is that of the previous walk, after
-    /// which all pages are already punched.
+    /// `first` is the first trunk page of this walk. `last` is the first trunk page of the previous
+    /// walk. This walk ends at `last`, because the rest of the freelist is already punched.
     first: u32,
     last: u32,
     has_walked: bool,
@@ -63,8 +64,8 @@ impl Holes {
                 Err(error) => return Err(error.into()),
             }
         }
-        // Closing any descriptor of a file drops this process's locks on it, so SQLite must hold
-        // none meanwhile.
+        // Closing any descriptor of a file releases all of this process's locks on that file.
+        // SQLite must therefore hold no lock on the file while it is opened and closed here.
         let path = segments.paths.segment(MIGRATED);
         let punch = |_: &Connection| {
             Ok(File::options()

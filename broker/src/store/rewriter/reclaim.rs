@@ -43,8 +43,9 @@ impl Reclaim {
         self.source.is_none()
     }
 
-    /// Removes some dead extents and empty segments, and chooses a segment to rewrite among those
-    /// that have not shrunk for the duration `settled`. Returns whether it changed anything.
+    /// Removes some dead extents and empty segments, and chooses a segment to rewrite. A mostly
+    /// dead segment qualifies once its live bytes have not changed for the duration `settled`.
+    /// Returns whether it changed anything.
     pub(super) fn delete(
         &mut self,
         rewriter: &mut Rewriter,
@@ -90,7 +91,8 @@ impl Reclaim {
         let is_due = |entry: &&Entry| {
             let dead = entry.bytes.saturating_sub(entry.live_bytes);
             let is_worthwhile = dead >= rewriter.shared.tuning.extent_bytes();
-            // Retention usually empties a segment within seconds of reaching it.
+            // Wait until the segment has stopped shrinking. Retention usually empties a segment
+            // within seconds of starting on it, which would make a rewrite wasted work.
             let has_settled = is_worthwhile && dead >= entry.live_bytes && {
                 let known = before
                     .get(&entry.id)
@@ -131,7 +133,8 @@ impl Reclaim {
         if let Err(error) = &copied {
             rewriter.shared.corruption.note(error);
         }
-        // Rewriting a migrated file takes hours, and other segments must not wait for it.
+        // Choose a segment again after each step on a migrated file. Rewriting that file takes
+        // hours, and other segments must not wait for it.
         if !matches!(copied, Ok(Progress::Some)) || source.id == MIGRATED {
             self.source = None;
         }

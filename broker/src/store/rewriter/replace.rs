@@ -16,8 +16,9 @@ use tokio::sync::oneshot;
 /// Changes to one log, all or none of which are applied.
 pub(in crate::store) struct Replace {
     pub(in crate::store) partition: TopicPartition,
-    /// A gap left by compaction cannot be truncated in the middle, so after a restart the whole gap
-    /// must be known to be committed.
+    /// The high watermark, which is stored with the changes. A gap left by compaction cannot be
+    /// truncated in the middle, so after a restart the replica must know that the whole gap is
+    /// committed.
     pub(in crate::store) high_watermark: Offset,
     pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
     pub(in crate::store) clean: Option<Clean>,
@@ -153,7 +154,8 @@ fn replace_in_head(
         |stored| stored.row.header,
         |old, new| {
             replaced.push(old);
-            // The replica was saved, so its producers no longer depend on these rows.
+            // The new row needs no producer changes, because saving the replica's row has already
+            // written them to the producer table.
             new.map(|row| {
                 Arc::new(
                     transaction

@@ -19,11 +19,13 @@ pub(in crate::store) struct Rewriter {
     pub(in crate::store) sql: Connection,
     /// Segments for the head's batches.
     pub(in crate::store) flushed: Appender,
-    /// Segments for batches that outlived their neighbors, and will probably outlive new ones too.
+    /// Segments for rewritten batches. These have outlived the batches stored beside them, and are
+    /// kept apart because they will probably outlive new batches too.
     pub(in crate::store) rewritten: Appender,
     /// Whether the head is to be flushed although it is not full.
     pub(in crate::store) must_flush: bool,
-    /// Whether segments are rewritten for any space that can be reclaimed, until none is left.
+    /// Whether a vacuum is in progress. It rewrites every segment that has space worth reclaiming,
+    /// and ends when none is left.
     pub(in crate::store) vacuums: bool,
 }
 
