@@ -33,8 +33,8 @@ use reqwest::Method;
 use run::Run;
 use std::time::Duration;
 
-/// The response timeout exceeds the wait for records by this much. Records that are taken for a
-/// disconnected client are released.
+/// How much longer the response timeout is than the wait for records. If the client disconnects
+/// anyway, the broker releases the records that it had reserved for the request.
 const ANSWER_SLACK: Duration = Duration::from_secs(5);
 
 /// Why a worker failed.
@@ -70,7 +70,7 @@ pub struct Verdicts {
     pub delay: Option<Duration>,
 }
 
-/// The standard name of [`Verdicts`].
+/// An alias of [`Verdicts`].
 pub type Acknowledgements = Verdicts;
 
 impl Verdicts {
@@ -117,8 +117,8 @@ impl Worker {
     }
 
     /// Limits how long [`Worker::run`] waits for running handlers after a stop request. When the
-    /// period ends, their futures are dropped and their records are released without counting the
-    /// attempt. By default, the worker waits until they return.
+    /// period ends, the handlers' futures are dropped, and their records are released without
+    /// counting the attempt. By default, the worker waits until the handlers return.
     #[must_use]
     pub fn with_grace_period(self, period: Duration) -> Self {
         Self {

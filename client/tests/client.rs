@@ -93,7 +93,8 @@ fn client(brokers: &[&String]) -> Client {
     Client::with_config(brokers, quick()).unwrap()
 }
 
-/// Advances the clock. The clock is paused only briefly, because requests would otherwise time out.
+/// Advances Tokio's clock. The clock is resumed immediately, because requests would time out while
+/// it is paused.
 async fn pass(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -771,7 +772,7 @@ async fn a_consumer_goes_on_at_a_learned_broker_without_gap_or_repeat() {
     let (kill, killed) = tokio::sync::oneshot::channel::<()>();
     let server = tokio::spawn(async move {
         let stop = async move {
-            // The test may end first.
+            // Ignore the error that occurs if the test ends before it sends the signal.
             let _ = killed.await;
         };
         axum::serve(listener, router)

@@ -280,8 +280,8 @@ async fn a_handler_that_takes_longer_than_it_may_lets_others_have_the_record() {
         })
         .await;
     let handler = async |_| {
-        // Renewals are due after 100 ms and 200 ms. Sleep long enough that a third one would have
-        // been due too.
+        // Renewals are due after 100 ms and 200 ms, and `work_max` should prevent a third. Sleep
+        // past the time of that third renewal.
         tokio::time::sleep(Duration::from_millis(500)).await;
         Ok(())
     };

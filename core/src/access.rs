@@ -32,7 +32,7 @@ const QUOTED_BYTES_MAX: usize = 255;
 
 /// Grants by name.
 pub type Grants = BTreeMap<String, Grant>;
-/// Complete grants by name.
+/// Grants by name, as `GrantSpec`s, which can express every grant.
 pub type GrantSpecs = BTreeMap<String, GrantSpec>;
 
 /// A permission on records, topics or groups. [`Permission`] has all permissions.
@@ -125,7 +125,8 @@ pub struct Grant {
 }
 
 /// Gives service accounts, tokens or OIDC users permissions on topics and groups.
-// The fields that `Grant` also has keep its order, because images are hashed as JSON.
+// The fields that this type shares with `Grant` must stay in the same order as there, because
+// images are hashed as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Grant))]

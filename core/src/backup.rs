@@ -34,9 +34,11 @@ pub const IMPORT_BATCHES_MAX: usize = 5_000;
 /// The maximum number of acknowledged job ranges in one partition, because they are logged as one
 /// record.
 pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
-/// A cursor is a partition of an internal topic, followed by this many bits for a position in it.
+/// The number of low bits of a cursor that hold a position within a partition. The remaining high
+/// bits hold the partition number in the internal topic.
 const POSITION_BITS: u32 = 48;
-/// The highest cursor. Both internal topics have eight partitions.
+/// The highest cursor. The internal topics for groups and for delayed records each have eight
+/// partitions.
 pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
 
 /// Returns the partition of the internal topic that a cursor points into, and the position there.
@@ -420,7 +422,8 @@ impl DelayedPage {
             .last()
             .map(Batch::end_offset)
             .filter(|end| *end < log.end);
-        // The log is trimmed only up to the first pending record.
+        // Report the trimmed part of the log as removed. The log is never trimmed past the first
+        // pending record.
         let mut page = Self {
             added: Vec::new(),
             removed: vec![(id(0), id(log.start))],

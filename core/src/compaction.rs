@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 /// When compaction may and must remove records. Ages count from the time of the append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How long a tombstone is kept once no older record of its key is left. A consumer that saw
-    /// such a record must also see the tombstone.
+    /// How long a tombstone is kept after all older records with its key have been removed. A
+    /// consumer that has read one of those records needs this time to reach the tombstone.
     pub tombstone_ms: i64,
     /// The minimum compaction lag. Younger records are not removed, and do not replace older ones.
     pub lag_min_ms: Option<i64>,
@@ -37,8 +37,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Returns how often a log must be checked, because time alone can make its compaction due.
-    /// Returns `None` if neither lag is set.
+    /// Returns how often to check whether a log is due for compaction. With a compaction lag, a log
+    /// can become due without any new append. Returns `None` if neither lag is set.
     pub fn check_every_ms(self) -> Option<i64> {
         let shortest = self.lag_min_ms.into_iter().chain(self.lag_max_ms).min()?;
         Some((shortest.min(self.tombstone_ms) / 10).min(60_000))
@@ -97,7 +97,8 @@ pub enum Fate {
     Joins(Batch),
 }
 
-/// One compaction pass over a log, from its start to where [`Newest`] ends.
+/// One compaction pass over a log, from the start of the log to the end of the range that
+/// [`Newest`] has indexed.
 #[derive(Debug)]
 pub struct Compaction {
     newest: Newest,
@@ -129,9 +130,9 @@ impl Compaction {
         self.gap.as_ref()
     }
 
-    /// Decides what to do with the next batch. If the batch is `remembered` to detect its
-    /// idempotent producer's retries, its header is kept. `aborted` is true if its records belong
-    /// to an aborted transaction.
+    /// Decides what to do with the next batch. `remembered` is true if the batch is still needed to
+    /// detect retries of its idempotent producer, in which case its header is kept. `aborted` is
+    /// true if its records belong to an aborted transaction.
     ///
     /// # Errors
     /// See [`Batch::plain`].

@@ -1,13 +1,13 @@
 //! Tracks whether a broker is still in contact with its cluster, and which partitions it may serve
 //! when it is not.
 //!
-//! A broker without a controller cannot tell whether it was replaced, or whether the whole cluster
-//! has no controller. However, a partition commits nothing without a member of its ISR. So the
-//! broker's view of a partition stays current while all ISR members respond, and none of them knows
-//! that the broker was fenced.
+//! A broker that has lost contact with the controller cannot determine whether the cluster has
+//! replaced it, or whether the whole cluster has no controller. However, a partition cannot commit
+//! records without at least one member of its ISR. So the broker's view of a partition is still
+//! current as long as all ISR members respond, and none of them reports that the broker was fenced.
 //!
-//! A broker with a controller knows each partition's leader, but cannot serve a partition whose
-//! leader it cannot reach.
+//! A broker that is in contact with the controller knows each partition's leader, but cannot serve
+//! a partition whose leader it cannot reach.
 //!
 //! Time is counted in ticks that the process has run, so that a pause of this process is not
 //! mistaken for other brokers being unresponsive.
@@ -20,7 +20,7 @@ use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Time between two ticks, before scaling.
+/// The time between two ticks, in milliseconds, before the timeout scale is applied.
 pub const TICK_MS: u64 = 250;
 /// The number of ticks between two requests to a responsive controller.
 const PROBE_TICKS: u64 = 4;
@@ -101,9 +101,9 @@ pub enum Source {
 /// disk is stalled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
-    /// This broker, and the brokers that respond and do not know it to be fenced.
+    /// This broker, plus the brokers that respond to it and do not report it as fenced.
     pub reachable: BTreeSet<BrokerId>,
-    /// Whether other brokers are known to serve without this one.
+    /// Whether other brokers are known to be serving clients without this broker.
     pub is_excluded: bool,
     /// Whether the controller still keeps this broker's image current.
     pub has_controller: bool,
@@ -120,8 +120,9 @@ impl Detached {
         !needed.iter().all(|member| self.reachable.contains(member))
     }
 
-    /// Returns whether a client of these partitions should use another broker. If this broker can
-    /// still serve some of them, that requires evidence that another broker can do better.
+    /// Returns whether a client of these partitions should switch to another broker. That is the
+    /// case if all of the partitions are stale here. If only some are stale, it is the case only if
+    /// other brokers are known to be serving without this one.
     pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
         let (mut has_stale, mut has_current) = (false, false);
         for entry in entries {
@@ -246,7 +247,8 @@ impl Contact {
     }
 
     fn partly_cut_off(&self, local: &Local) -> Option<Detached> {
-        // Without a controller, dead brokers stay in the image and look like cut links.
+        // Links that are down count only while there is a controller. Without one, dead brokers
+        // stay alive in the image, and would be mistaken for broken links.
         let is_cut = local.membership.is_serving && !local.cut_from.is_empty();
         (is_cut && !self.rules.without(Weakening::LinksIgnored)).then(|| Detached {
             reachable: &local.membership.alive - &local.cut_from,

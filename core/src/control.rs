@@ -130,8 +130,9 @@ pub struct ControlConfig {
     /// The founders (initial voters) of a new cluster. With `None`, this broker does not create a
     /// cluster. The list may become known later ([`Input::Genesis`]).
     pub genesis: Option<Vec<BrokerId>>,
-    /// Whether a controller hands over its role to a voter with a higher id that has been back for
-    /// a while. This is Bully's preemption, but never by force.
+    /// Whether the controller hands over its role to a voter with a higher id, once that voter has
+    /// been running again for a while. This corresponds to preemption in the Bully algorithm,
+    /// except that the higher voter never takes the role by force.
     pub preempt: bool,
     /// Multiplies every timeout: 1 on a LAN, more on starved machines or a WAN.
     pub timeout_scale: u32,
@@ -163,7 +164,8 @@ pub enum Input {
     /// belongs to a cluster.
     Genesis(Vec<BrokerId>),
     /// Brokers whose addresses the shell knows from configuration or discovery. They are added to
-    /// the known brokers. They are only hints: an unregistered process announces itself to them.
+    /// the known brokers. The list is only a hint, which an unregistered process uses to find
+    /// brokers to announce itself to.
     Peers(Vec<BrokerId>),
     /// A request to discovery has completed. This input follows the request's [`Input::Peers`], and
     /// precedes its [`Input::Genesis`].
@@ -203,7 +205,7 @@ pub enum Input {
         /// Whether the storage accepts writes.
         healthy: bool,
     },
-    /// Elected replicas refuse to lead.
+    /// Replicas on this broker that were elected as leaders decline to lead.
     Declined(Vec<Decline>),
     /// The health monitor's conclusions changed.
     Health(Assessment),
@@ -276,7 +278,7 @@ pub enum Command {
         /// The requested settings. Omitted settings get their defaults, or keep the values of an
         /// existing topic.
         settings: TopicSettings,
-        /// Preferred leader of partition 0 (the seed's `owner_id`).
+        /// The preferred leader of partition 0 (`owner_id` in the API).
         leader: Option<BrokerId>,
         /// Replace the current owner if the topic already exists.
         #[serde(default)]
@@ -289,7 +291,7 @@ pub enum Command {
         #[serde(default)]
         owner_uid: Option<String>,
         /// Delete the topic only if these brokers still lead its partitions in these epochs. Each
-        /// has reported that its partition is empty.
+        /// of these leaders has reported that its partition is empty.
         #[serde(default)]
         empty: Option<Vec<(BrokerId, LeaderEpoch)>>,
     },

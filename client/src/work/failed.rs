@@ -60,11 +60,11 @@ impl Failed {
         Self::release(reason)
     }
 
-    /// Makes the worker report this failure, and then wait before it replaces the record with
-    /// another one. Other running handlers are not affected. Use it when the next record would fail
+    /// Makes the worker report this failure, and then pause before it takes another record in place
+    /// of this one. Other running handlers are not affected. Use it when the next record would fail
     /// too, for example because a database is down.
     ///
-    /// A call that releases its record and pauses does not count toward
+    /// A handler call that releases its record and pauses does not count toward
     /// [`super::WorkConfig::calls_max`].
     #[must_use]
     pub fn with_pause(self, pause: Duration) -> Self {

@@ -21,7 +21,8 @@ impl Renewal {
             renew: vec![receipt.to_owned()],
             ..Verdicts::default()
         };
-        // One unresponsive broker must not use up the whole interval.
+        // Time out after half of the interval, so that one unresponsive broker cannot use up all of
+        // it.
         let patience = every / 2;
         let request = worker
             .acknowledgement(&verdicts)
@@ -45,7 +46,8 @@ impl Renewal {
                     tracing::warn!(%topic, %receipt, "a record that this worker is still processing may have been redelivered to another worker");
                     return;
                 }
-                // Any other failure may clear up before the record's acknowledgment timeout.
+                // Keep renewing after any other failure, because it may clear up before the
+                // record's acknowledgment timeout.
             }
             tokio::time::sleep_until(until.unwrap_or(due)).await;
             tracing::warn!(%topic, %receipt, "a handler ran longer than `work_max` allows, so its record might be redelivered");

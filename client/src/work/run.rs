@@ -17,11 +17,10 @@ use tokio::time::Instant;
 
 /// The pause after an outage that outlasted all attempts of a request.
 const PAUSE: Duration = Duration::from_secs(1);
-/// When the worker stops, a request for records is not abandoned until it is this old, because
-/// records may be in flight.
+/// When the worker stops, it waits until a pending request for records is this old before
+/// abandoning it, because a response with records may already be in flight.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// The maximum wait for a record if the worker stops on an empty queue, or if no broker has
-/// responded yet.
+/// The maximum wait for a record with `until_empty`, or while no broker has responded yet.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
 /// The state that the loops share.
@@ -30,7 +29,8 @@ pub(super) struct Run<'a> {
     worker: &'a Worker,
     /// Whether the worker is stopping and must not start another record.
     ending: watch::Sender<bool>,
-    /// Whether any broker has responded. Until then, a wrong address is more likely than an outage.
+    /// Whether any broker has responded. Until one has, the worker stops on a failed request,
+    /// because a wrong address is more likely than an outage.
     answered: AtomicBool,
     /// How many calls of the handler are left.
     calls: AtomicU64,
@@ -130,7 +130,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Counts a call of the handler, if one is left.
+    /// Reserves one of the remaining handler calls. Returns `false` if none is left.
     fn reserve_call(&self) -> bool {
         let fewer = |left: u64| left.checked_sub(1);
         self.calls

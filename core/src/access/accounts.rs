@@ -4,16 +4,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum size of [`AccountKeys`] as JSON, which is enough for about 12,000 accounts. Every
-/// broker stores it again with each metadata change.
+/// The maximum size of [`AccountKeys`] as JSON, which is enough for about 12,000 accounts. The size
+/// is limited because every broker stores the whole value again with each metadata change.
 pub const ACCOUNT_KEYS_BYTES_MAX: usize = 512 << 10;
-/// The names of the Kubernetes API that most clusters use as the audience of a pod's default token.
+/// The audiences that a pod's default token has in most Kubernetes clusters. They are names of the
+/// Kubernetes API server.
 const USUAL_AUDIENCES: [&str; 2] = [
     "https://kubernetes.default.svc",
     "https://kubernetes.default.svc.cluster.local",
 ];
 
-/// What the operator knows about service accounts: the body of `PUT /admin/account-keys`.
+/// The operator's information about service accounts. This is the body of
+/// `PUT /admin/account-keys`.
 ///
 /// The image holds it as plain JSON, which older brokers store unchanged, so it needs no feature
 /// level.
@@ -73,9 +75,9 @@ impl AccountToken {
 }
 
 impl AccountKeys {
-    /// Returns whether the account `namespace/name` for which a token was issued has been deleted.
-    /// A token that is newer than the list may belong to an account that is newer too, and is not
-    /// revoked.
+    /// Returns whether a token is revoked because its service account `namespace/name` has been
+    /// deleted. A token that was issued after the list of accounts was compiled is never revoked,
+    /// because its account may be too new to be listed.
     pub fn revokes(&self, account: &str, token: &AccountToken) -> bool {
         let listed = account
             .split_once('/')
@@ -98,8 +100,9 @@ pub struct AccountPolicy {
 }
 
 impl AccountPolicy {
-    /// Returns the accepted issuers. If there are none, as with an older operator, the signature
-    /// alone identifies the cluster.
+    /// Returns the accepted issuers. The list is empty if none are configured and the operator is
+    /// too old to report any. In that case, only a token's signature shows which Kubernetes cluster
+    /// issued it.
     pub fn issuers<'a>(&'a self, supplied: &'a AccountKeys) -> &'a [String] {
         if self.issuers.is_empty() {
             &supplied.issuers

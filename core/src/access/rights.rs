@@ -45,7 +45,8 @@ pub struct Rights {
     tenants: Arc<Tenants>,
     /// A subset of the user's groups that is sufficient for all of these rights.
     used_groups: BTreeSet<String>,
-    /// When the first token entry that these rights depend on expires, in milliseconds since 1970.
+    /// The earliest expiry time of the token entries that these rights depend on, in milliseconds
+    /// since 1970.
     pub until_ms: Option<i64>,
 }
 
@@ -94,8 +95,8 @@ impl Rights {
         rights
     }
 
-    /// Returns whether the lists include a caller, and records the group or token expiry that the
-    /// match depends on.
+    /// Returns whether the lists include the caller. If the match depends on a user group or on a
+    /// token entry that expires, records that group or expiry time.
     fn admit(
         &mut self,
         identity: &Identity,
@@ -144,7 +145,8 @@ impl Rights {
 
     fn covers(&self, grant: &GrantSpec, permission: Permission, what: What<'_>) -> bool {
         match what {
-            // Internal topics hold every team's offsets and delayed records.
+            // No grant covers internal topics, because they hold every team's offsets and delayed
+            // records.
             What::Topic(name) if name.starts_with("__") => false,
             What::Topic(name) => {
                 let implies_dead_letters =
@@ -166,9 +168,11 @@ impl Rights {
         }
     }
 
-    /// Returns whether a pattern covers a topic. The topic `a.dead` starts with the tenant prefix
-    /// `a.`, but holds the dead letters of `a`, which does not belong to that tenant. So a pattern
-    /// that the tenant controls does not cover it.
+    /// Returns whether a pattern covers a topic.
+    ///
+    /// A pattern that starts with a tenant's prefix does not cover the dead letters of a topic
+    /// outside that tenant. For example, `a.dead` starts with the tenant prefix `a.`, but it holds
+    /// the dead letters of the topic `a`, which does not belong to the tenant.
     fn names_topic(&self, pattern: &str, name: &str) -> bool {
         let source = source_topic(name);
         let intrudes = |tenant: &Tenant| {
@@ -282,8 +286,8 @@ fn by_kind(administrators: &[String]) -> [Vec<String>; 3] {
 /// error message if one is invalid. Any other entry is a pattern for service accounts.
 pub fn administrators_fault(administrators: &[String]) -> Option<String> {
     let [accounts, users, groups] = by_kind(administrators);
-    // The list is split at commas. Without this check, the rest of a name like `cn=ops,dc=corp`
-    // would be ignored, and `cn=ops` would get all rights.
+    // Reject fragments of a name that contains commas. The list is split at commas, so
+    // `cn=ops,dc=corp` would otherwise be cut to `cn=ops`, and that name would get all rights.
     let is_stray =
         |entry: &&String| !(entry.is_empty() || entry.contains('/') || entry.ends_with('*'));
     if let Some(entry) = accounts

@@ -48,9 +48,9 @@ impl Chunk {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Extent {
-    /// Where the first batch starts.
+    /// The first offset of the first batch.
     pub start: Offset,
-    /// Where the last batch ends.
+    /// The end offset (exclusive) of the last batch.
     pub end: Offset,
     /// The number of records, which is less than the number of offsets if there are gaps.
     pub records: u64,
@@ -92,18 +92,18 @@ impl Extent {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Uploaded {
-    /// The offset from which the chunks are complete.
+    /// The offset from which the chunks contain all records of the partition.
     pub start: Offset,
     /// The chunks, in offset order.
     pub chunks: Vec<Chunk>,
     /// The number of leading chunks that are contiguous, with no record missing. The remaining
-    /// chunks need a checksum comparison.
+    /// chunks can be reused only after a checksum comparison.
     pub complete: usize,
 }
 
 impl Uploaded {
-    /// Describes `chunks`, which hold everything from `start`, followed by the chunks in `others`
-    /// that come after them.
+    /// Describes a list of chunks: first `chunks`, which contain all records from `start`, and then
+    /// those chunks of `others` that have later offsets.
     ///
     /// Chunks of a `compacted` topic never count as complete, because they may hold a key whose
     /// tombstone has since been written and removed.
@@ -129,7 +129,8 @@ impl Uploaded {
         let live = &self.chunks[expired..];
         let merged = to_merge(live);
         let stays = |index: usize| exists(&live[index]) && !merged.contains(&index);
-        // An unclean election can bring back records that retention had deleted.
+        // If the log start has moved back, no chunk counts as complete. This can happen when an
+        // unclean election brings back records that retention had deleted.
         let covered = if log_start < self.start {
             0
         } else {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 /// Returns the indices of the backups that started before `cutoff_ms`, except the newest one of
 /// each series.
 ///
-/// A series consists of the backups of the same topics of one cluster. Without series, the backups
-/// of a reinstalled, empty cluster would displace the last backup that has the data.
+/// A series consists of the backups of the same topics of one cluster. If only the newest backup
+/// overall were kept, a backup of a reinstalled, empty cluster could cause the last backup that has
+/// the data to be deleted.
 pub fn expired<S: Ord>(backups: &[(i64, S)], cutoff_ms: i64) -> Vec<usize> {
     let mut newest = BTreeMap::new();
     for (index, (started_ms, series)) in backups.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! Timeouts that grow on slow disks and busy machines, so that an election can finish there (V2).
+//! Extends timeouts on slow disks and busy machines, so that an election can still finish there
+//! (V2). The extra time is called the allowance.
 
 use super::machine::Control;
 use super::state::Role;
@@ -8,8 +9,8 @@ use crate::health::assessment::Assessment;
 use crate::health::{ALLOWANCE_MS_MAX, ALLOWANCE_STEP_MS};
 use crate::rules::Weakening;
 
-/// Failed attempts alone raise the allowance only up to this limit, because their cause may not be
-/// slowness.
+/// The maximum allowance that failed election attempts alone can cause. It is low because an
+/// attempt may fail for reasons other than slowness.
 const BACKOFF_MS_MAX: Mono = 400;
 /// How long a delay that this broker has observed affects its timeouts.
 const REMEMBERED_MS: Mono = 15_000;
@@ -24,16 +25,16 @@ impl Control {
         }
     }
 
-    /// Adapts the timeouts to the duration of the last write, which reflects the image's size. The
-    /// other voters need as long for their writes.
+    /// Adapts the timeouts to the duration of the last write, which depends on the image's size.
+    /// The other voters are expected to need the same time for their writes.
     pub(super) fn persisted(&mut self, now: Mono, took_ms: Mono) {
         if took_ms < ALLOWANCE_STEP_MS || self.config.rules.without(Weakening::FixedTimeouts) {
             return;
         }
         self.allow_for(now, took_ms);
 
-        // Restart the timers, because the messages that they wait on were sent only after the
-        // write.
+        // Restart the timers. They wait for responses to messages that could be sent only after the
+        // write had completed.
         let wait = self.election_wait();
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
@@ -45,7 +46,7 @@ impl Control {
         }
     }
 
-    /// Gives the next attempt more time.
+    /// Increases the allowance after a failed attempt, so that the next attempt has more time.
     pub(super) fn back_off(&mut self, now: Mono) {
         self.allow_for(
             now,

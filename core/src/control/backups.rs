@@ -1,4 +1,5 @@
-//! The time of the last scheduled backup, which brokers export for an alert.
+//! Records the time of the last scheduled backup. Brokers export this time as a metric, for
+//! alerting.
 
 use super::Refusal;
 use super::change::Change;
@@ -6,8 +7,8 @@ use super::image::{Image, Op};
 use crate::backup::BACKUP_LEVEL;
 use crate::ids::TopicId;
 
-/// Returns the operation that records a backup. An earlier time replaces a later one, so that a
-/// wrong clock does no lasting harm.
+/// Returns the operation that records a backup. The new time replaces the stored one even if it is
+/// earlier, so that a wrong clock does no lasting harm.
 pub(super) fn record(image: &Image, at_ms: i64) -> Result<Change, Refusal> {
     if image.feature_level < BACKUP_LEVEL {
         let detail =

@@ -1,8 +1,8 @@
-//! Returning leadership to preferred replicas, so that restarts do not leave one broker leading
+//! Returns leadership to preferred replicas, so that restarts do not leave one broker leading
 //! everything.
 //!
-//! Partitions return in groups, one group at a time. A return is optional, so it is postponed if it
-//! could fail a publish.
+//! Partitions are handed back in groups, one group at a time. These leader changes are optional, so
+//! a change is postponed if it could make a publish fail.
 
 use super::change::{changed, lead, size};
 use super::handover::{Handovers, Readiness};
@@ -25,7 +25,7 @@ pub(super) struct Balance {
     next_group: Mono,
     /// Partitions that are exempt from balancing, and until when.
     held: BTreeMap<TopicPartition, Mono>,
-    /// The image in which the running rebalance last had no move to start.
+    /// The position of the latest image in which the running rebalance found no move to start.
     pub(super) rebalanced: Option<At>,
 }
 
@@ -67,7 +67,7 @@ impl Balance {
         self.group.retain(|other| *other != partition);
     }
 
-    /// Ends a hold, because the partition has another preferred leader.
+    /// Makes a partition subject to balancing again, because its preferred leader has changed.
     pub(super) fn release(&mut self, partition: TopicPartition) {
         self.held.remove(&partition);
     }
@@ -87,8 +87,9 @@ impl Balance {
             !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
         });
         self.group = due.take(GROUP_MAX).collect();
-        // Hold these partitions, so that one that cannot be handed over is not paused repeatedly
-        // and does not keep others out of later groups.
+        // Exempt these partitions from the next groups for a while. Otherwise a partition that
+        // cannot be handed over would be paused repeatedly, and would take the place of other
+        // partitions in later groups.
         self.held.extend(
             self.group
                 .iter()
@@ -111,7 +112,8 @@ fn to_preferred(
     let preferred = entry.preferred()?;
     let fit =
         stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
-    // With too few live replicas, the publishes in flight cannot be committed.
+    // Do not move leadership if too few ISR members are alive, because the publishes in flight
+    // could not be committed before the handover.
     let commits = image.count_alive(&entry.isr) >= size(entry.floor(&topic.config));
     if !fit || !commits || entry.leader? == preferred {
         return None;

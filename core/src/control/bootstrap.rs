@@ -1,5 +1,6 @@
-//! Before empty founders (the initial voters) create a cluster, they ask every other known broker
-//! whether a cluster already exists.
+//! Prevents the creation of a second cluster. Before founders (the initial voters) with empty
+//! volumes create a cluster, they query every other known broker to find out whether a cluster
+//! already exists.
 //!
 //! The list of founders comes from the configuration, and may be outdated. If it names a single
 //! broker, losing that broker's volume would otherwise be enough to create a second cluster.
@@ -11,7 +12,7 @@ use crate::ids::BrokerId;
 use crate::rules::Weakening;
 use crate::wire::internal::Message;
 
-/// Why an empty founder does not create a cluster.
+/// Why a founder with an empty volume does not create a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapObstacle {
     /// Discovery may not have reported all brokers yet.
@@ -41,7 +42,8 @@ impl Control {
         self.bootstrap.delay = delay_ms;
     }
 
-    /// Returns what prevents this broker from creating a cluster, apart from the other founders.
+    /// Returns the obstacle that prevents this broker from creating a cluster, if any. Waiting for
+    /// the other founders does not count as an obstacle here.
     pub fn bootstrap_obstacle(&self, now: Mono) -> Option<BootstrapObstacle> {
         if !self.may_found() || self.config.rules.without(Weakening::OnlyFoundersAsked) {
             return None;
@@ -53,8 +55,9 @@ impl Control {
             match self.bootstrap.responses.get(&id) {
                 Some(Membership::InCluster) => return Some(BootstrapObstacle::ClusterExists(id)),
                 Some(Membership::Empty) => {}
-                // Several empty founders are evidence of a new cluster, and discovery still lists
-                // brokers that were removed.
+                // With several founders, stop waiting for an unresponsive broker after a while.
+                // Several empty founders are evidence that the cluster is new, and discovery may
+                // still list brokers that were removed.
                 Some(Membership::Pending { since })
                     if !is_sole_founder && now >= since + self.timing.settle => {}
                 Some(Membership::Pending { .. }) | None => silent = silent.or(Some(id)),
@@ -86,8 +89,8 @@ impl Control {
         }
     }
 
-    /// Sends an empty founder's ELECTION to the remaining brokers too. Every release responds with
-    /// its cluster id.
+    /// If this broker is a founder with an empty volume, also sends its ELECTION message to the
+    /// known brokers that are not founders. Brokers of every release respond with their cluster id.
     pub(super) fn ask_non_founders(&mut self, now: Mono, election: &Message) {
         if !self.may_found() {
             return;
@@ -101,8 +104,8 @@ impl Control {
         }
     }
 
-    /// Records an OK response. It is kept after its round, so a cluster member that stops
-    /// responding still counts as a member.
+    /// Records whether the sender of an OK response belongs to a cluster. The result is kept after
+    /// the election round ends, so a cluster member that stops responding still counts as a member.
     pub(super) fn note_membership(&mut self, from: BrokerId, in_cluster: bool) {
         if let Some(response) = self.bootstrap.responses.get_mut(&from) {
             *response = if in_cluster {

@@ -109,9 +109,10 @@ impl Control {
         !self.awaits_all_voters() || have_all_responded || now >= since + self.timing.all_voters
     }
 
-    /// Returns whether to wait for all voters, because all of them may have restarted. One voter of
-    /// a majority may then run on an undetectable snapshot, and the newest image may exist only on
-    /// another voter.
+    /// Returns whether to wait for all voters instead of only a majority. This is the case until
+    /// this process has registered, because the whole cluster may have restarted. One voter of the
+    /// majority may then have been restored from an old volume snapshot without being detected, and
+    /// the newest image may exist only on a voter outside that majority.
     fn awaits_all_voters(&self) -> bool {
         self.registered_as.is_none() && !self.config.rules.without(Weakening::NoWaitForVoters)
     }
@@ -267,13 +268,14 @@ impl Control {
             && self.election.began.is_some()
             && self.probe_lacked_responses()
         {
-            // The last probe ended too early for this voter.
+            // This voter's response arrived after the last probe had ended, so allow more time for
+            // the next probe.
             self.back_off(now);
         }
     }
 
-    /// Returns whether too few voters responded to the last probe. A new cluster needs all of them,
-    /// and later a majority is enough.
+    /// Returns whether too few voters responded to the last probe. Creating a cluster requires
+    /// responses from all founders. In an existing cluster, a majority of the voters is enough.
     fn probe_lacked_responses(&self) -> bool {
         if self.may_found() {
             self.election.probe_timed_out
@@ -288,8 +290,8 @@ impl Control {
         if stale && self.config.rules.without(Weakening::ObeyStaleCoordinator) {
             self.follow(now, from, epoch);
         } else if !stale && matches!(self.election.role, Role::Probing(_) | Role::Yielding { .. }) {
-            // COORDINATOR is only a hint. It postpones campaigns, but only HEARTBEAT and ACCEPT
-            // renew a lease.
+            // A COORDINATOR message is only a hint, so it just postpones this broker's campaign.
+            // Only HEARTBEAT and ACCEPT renew the controller's lease.
             let wait = self.election_wait();
             self.withdraw(now, wait);
         }
@@ -432,7 +434,8 @@ impl Control {
             return;
         }
         if fresher {
-            // A promise counts only together with the image that the voter had accepted.
+            // The voter has accepted a newer image. Count its promise only if the response includes
+            // that image.
             let Some(image) = image.filter(|image| image.at == at) else {
                 return;
             };

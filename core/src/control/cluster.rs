@@ -197,8 +197,8 @@ impl Cluster {
         }
     }
 
-    /// An image is chosen once a majority of its voters have ever accepted it, even if no broker
-    /// knows that.
+    /// Records that a broker has accepted an image. The image counts as committed once a majority
+    /// of its voters have accepted it at some point, even if no broker knows that yet.
     fn check_accepted(&mut self, id: BrokerId, accepted: Option<Arc<Image>>) {
         let Some(image) = accepted else { return };
         let holders = self.holders.entry((image.hash, image.at)).or_default();

@@ -16,8 +16,8 @@ use crate::rules::Weakening;
 use crate::wire::internal::Message;
 use std::collections::BTreeSet;
 
-/// How many versions a broker's metadata may lag behind a change that returns leadership to it. A
-/// healthy broker lags only by the few commits that are in flight.
+/// The maximum number of versions by which a broker's metadata may lag if leadership is to be
+/// returned to that broker. A healthy broker lags only by the few commits that are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
 impl Control {
@@ -103,8 +103,8 @@ impl Control {
             } else if !fenced && session.stopping {
                 leaving.insert(*id);
             } else if fenced && answers && !reads {
-                // The broker was down when the feature level was raised, and the controller did not
-                // wait for it.
+                // The broker does not support the current feature level. The controller raised the
+                // level while this broker was down.
                 outdated.push((*id, entry.run_id, too_new(level, entry.versions)));
             } else if fenced && answers && caught_up && !session.stopping {
                 back.insert(*id);
@@ -257,8 +257,9 @@ impl Control {
                 .handovers
                 .due(now, &self.timing, draft.image(), change.ops);
             if ops.len() < count {
-                // Requests are committed atomically and in order. So this one waits until all its
-                // leaders have paused, and later requests wait for it.
+                // Requests are committed atomically and in order. So this request waits until all
+                // the leaders that it replaces have paused their partitions, and later requests
+                // wait behind it.
                 leading.commands.push_front((ticket, command));
                 break;
             }
@@ -302,8 +303,8 @@ impl Control {
             lost.map(|(id, _)| *id).collect(),
             settled,
         );
-        // Skip the scan if nothing has changed. Every heartbeat causes a review, and these rules
-        // visit every partition.
+        // Skip the scan if nothing has changed. This function runs after every heartbeat, and the
+        // rules below visit every partition.
         if !draft.is_empty() || leading.scanned.as_ref() != Some(&inputs) {
             let (_, avoid, lost, _) = &inputs;
             leading.awaiting.retain(|at, alive| {
@@ -374,14 +375,14 @@ impl Control {
                 .get(id)
                 .is_some_and(|session| now >= session.unfit_at + self.timing.steady)
         };
-        // Ignore brokers that are down here, because the step itself treats them as an obstacle.
+        // Ignore brokers that are down here, because `rebalance::step` checks for them itself.
         let steady = image
             .balancing
             .members
             .iter()
             .all(|(id, _)| is_steady(id) || !image.is_alive(*id));
-        // Skip the step if nothing has changed. Every heartbeat causes a review, and a step visits
-        // every partition.
+        // Skip `rebalance::step` if nothing has changed. This function runs after every heartbeat,
+        // and each step visits every partition.
         if !image.balancing.is_running() || !steady || leading.balance.rebalanced == Some(image.at)
         {
             return;
@@ -410,7 +411,8 @@ impl Control {
             .sessions
             .iter()
             .filter(|(_, session)| now >= session.unfit_at + wait);
-        // A broker that lags behind the metadata would learn late that it leads.
+        // Do not return leadership to a broker whose metadata lags, because it would be slow to
+        // learn that it is the leader.
         let current =
             |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
         let stable = stable

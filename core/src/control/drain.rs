@@ -52,8 +52,9 @@ fn draining(image: &Image) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// Checks that a topic's replicas on `leaving` brokers fit on the `rest`. If an internal topic does
-/// not fit, its replication factor is lowered.
+/// Checks that the `rest` remaining live brokers are enough to hold a topic's replicas once the
+/// `leaving` brokers are drained. If they are not enough for an internal topic, returns the
+/// operation that lowers its replication factor.
 fn make_room(
     leaving: &BTreeSet<BrokerId>,
     id: TopicId,
@@ -180,8 +181,8 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
         }
         let wanted = moves::target(entry);
         let holds = wanted.iter().any(|id| leaving.contains(id));
-        // Wait for another move of this partition to finish, unless it adds a replica on a draining
-        // broker.
+        // If the partition is already moving, let that move finish first, unless the move adds a
+        // replica on a draining broker.
         let free = entry.adding.is_empty() && entry.removing.is_empty();
         let brings = entry.adding.iter().any(|id| leaving.contains(id));
         if holds && (free || brings) {

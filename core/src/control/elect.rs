@@ -59,8 +59,8 @@ pub(super) fn elect(
             ));
         }
     }
-    // A leader that has just failed is not fenced yet. Reporting success would suggest that the
-    // requested broker has replaced it.
+    // Reject the request, because reporting success would suggest that the requested broker is now
+    // the leader. This can happen when the current leader has just failed and is not fenced yet.
     if let Some((index, leader)) = led_by_other.filter(|_| ops.is_empty()) {
         return Err(conflict(format!(
             "broker {leader} still leads partition {index}, and an unclean election replaces no leader; if that \
@@ -97,8 +97,8 @@ fn member(
 }
 
 /// Returns the unclean elections for leaderless partitions of topics that set `unclean_election`. A
-/// partition qualifies only if it is pointless to wait for ISR members: all members that are down
-/// are in `lost`, which means unresponsive for a long time.
+/// partition qualifies only if every ISR member that is down is in `lost`. `lost` holds the brokers
+/// that have been unresponsive for so long that waiting for them is pointless.
 pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
     let abandoned = image.partitions().filter(|(_, topic, entry)| {
         topic.config.unclean_election

@@ -39,7 +39,8 @@ impl Control {
             .is_some_and(|image| self.votes_in(image, self.me, self.hard.storage_id))
     }
 
-    /// Returns whether a broker's promise counts according to `image`.
+    /// Returns whether the broker `id`, running on the volume `storage_id`, is a voter according to
+    /// `image`.
     pub(super) fn votes_in(&self, image: &Image, id: BrokerId, storage_id: StorageId) -> bool {
         image.is_voter(id, storage_id)
             || (self.config.rules.without(Weakening::AmnesiacVoter)
@@ -230,8 +231,9 @@ impl Control {
         }
     }
 
-    /// Returns whether this volume is at least as new as the state that other brokers have recorded
-    /// for it.
+    /// Returns whether this broker's volume is at least as new as `known`, which is the last start
+    /// that another broker has recorded for that volume. If not, the volume was restored from an
+    /// older copy.
     pub(super) fn is_whole(&self, known: Option<Start>) -> bool {
         known.is_none_or(|known| self.start().follows(known))
             || self.config.rules.without(Weakening::OldCopyTrusted)
@@ -249,8 +251,9 @@ impl Control {
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Records a promise to the sender, which has a higher epoch or is the only legitimate
-    /// controller of the current epoch. Returns whether the change must be persisted.
+    /// Promises `epoch` to the controller `from`. That epoch is either higher than this broker's,
+    /// or is the current epoch and `from` is its only legitimate controller. Returns whether the
+    /// promise is new and must be persisted.
     pub(super) fn adopt_epoch(&mut self, from: Voter, epoch: ControllerEpoch) -> bool {
         self.see_epoch(epoch);
         let news = epoch > self.hard.epoch

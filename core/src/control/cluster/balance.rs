@@ -63,7 +63,8 @@ impl Cluster {
             .count()
     }
 
-    /// Runs until all leaders have returned, and returns how long that took.
+    /// Runs until every partition is led by its preferred replica again, and returns how long that
+    /// took.
     fn until_balanced(&mut self, most: Mono) -> Mono {
         let (begun, mut away) = (self.now, self.away());
         while away > 0 {

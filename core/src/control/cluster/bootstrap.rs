@@ -1,4 +1,4 @@
-//! When empty founders create a cluster, and when they wait.
+//! Tests of when founders with empty volumes create a cluster, and when they wait.
 
 use super::{Cluster, b};
 use crate::control::{BootstrapObstacle, Input};

@@ -107,7 +107,8 @@ impl Cluster {
 fn survives(seed: u64, voters: u32, storm: bool, weakened: &[Weakening]) -> usize {
     let founders: Vec<_> = (1..=voters).collect();
     let mut cluster = Cluster::ready(&founders);
-    // These waits would calm a storm, and no safety rule may depend on them.
+    // In a storm, disable the rules that make elections wait longer. They would make elections less
+    // frequent, and safety must not depend on them.
     let waits: &[_] = if storm {
         &[Weakening::FixedTimeouts, Weakening::NoWaitForVoters]
     } else {

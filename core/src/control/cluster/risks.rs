@@ -43,8 +43,8 @@ fn a_refilled_broker_awaits_its_vote_until_the_moment_that_it_has_it() {
 #[test]
 fn no_broker_awaits_a_vote_that_it_cannot_get() {
     let mut cluster = Cluster::ready(&[1]);
-    // The controller has not been restarted since the list of founders grew. Broker 4 is not a
-    // founder.
+    // Brokers 2 and 3 are listed as founders, but the controller does not know that because it has
+    // not been restarted since the list grew. Broker 4 is not a founder.
     cluster.founders = Some(vec![b(1), b(2), b(3)]);
     [2, 3, 4].into_iter().for_each(|id| cluster.start(id));
     cluster.until(20_000, |cluster| cluster.all_registered(&[1, 2, 3, 4]));
