@@ -32,8 +32,8 @@ pub(crate) struct FileKind {
     application_id: i64,
     /// One migration for each schema version, starting from an empty file.
     migrations: &'static [&'static str],
-    /// A file of this version or older is upgraded only as far as this version; see
-    /// [`super::migrate`].
+    /// A file of this version or older is upgraded in place only up to this version.
+    /// [`super::migrate`] converts it from there.
     barrier: usize,
     /// Completes the last migration.
     finish: fn(&Connection) -> rusqlite::Result<()>,
@@ -56,8 +56,9 @@ pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind = FileKind {
     finish: |_| Ok(()),
     ..RECORDS
 };
-/// `pubsub.sqlite` one version before the last one without segments. Release 0.2.0 creates its
-/// views when it upgrades the schema from there.
+/// The schema of `pubsub.sqlite` that a downgrade to release 0.2.0 writes. It is deliberately one
+/// version older than the last schema without segments, so that 0.2.0 upgrades the file and creates
+/// its own views in the process.
 pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
     migrations: RECORDS.migrations.split_at(UNSEGMENTED - 1).0,
     barrier: 0,
@@ -103,8 +104,8 @@ ALTER TABLE volume ADD COLUMN boot INTEGER;
 /// Changes only the views, which now show whether a batch is compressed.
 const RECORDS_4: &str = "";
 
-/// Allows a row of `part` to lag behind its batches, which earlier versions would treat as
-/// corruption.
+/// Changes no table. From this version on, a row of `part` may not reflect the replica's newest
+/// batches, which earlier versions would treat as corruption.
 const RECORDS_5: &str = "";
 
 /// Adds the compaction progress of logs.
@@ -158,8 +159,8 @@ CREATE TABLE accepted(one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT 
 CREATE TABLE event(id INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER NOT NULL, event TEXT NOT NULL);
 ";
 
-/// Adds the storage id of the candidate that a promise was made to. It is unknown for an older
-/// promise, whose epoch is then granted to no other broker.
+/// Adds the storage id of the candidate that a promise was made to. A promise from before this
+/// version has no storage id, but still prevents its epoch from being granted to another broker.
 const META_2: &str = "
 ALTER TABLE volume ADD COLUMN voted_storage BLOB;
 ";
@@ -394,8 +395,8 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;",
     )?;
-    // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is
-    // reported.
+    // Use `query_one`, not `query_row`. Only `query_one` runs the statement to completion, which
+    // commits the change and reports a failed sync.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
         // A file system without shared memory can't support a write-ahead log, and without one,

@@ -80,8 +80,8 @@ impl StorageKey {
     }
 }
 
-/// Returns the keyed hash of a volume's key index. Without the storage key, it cannot be used to
-/// test a guess of a record's key.
+/// Returns the keyed hash function for a volume's key index. Without the storage key, an attacker
+/// cannot use the hashes to test a guess of a record's key.
 pub(super) fn index_hasher(key: Option<&StorageKey>, storage_id: StorageId) -> Hmac<Sha256> {
     // The salts of the batch keys have a different length, so this key differs from all of them.
     let salt = [b"key index".as_slice(), storage_id.0.as_bytes()].concat();

@@ -1,8 +1,8 @@
 //! Segment files, and the connections to them.
 //!
-//! A segment has a rollback journal, which does not copy appended pages. In that mode, readers and
-//! the writer exclude each other. Within this process they therefore share one connection per
-//! segment, and hold it only to copy rows.
+//! A segment uses a rollback journal, because that mode writes appended pages only once. In that
+//! mode, readers and the writer exclude each other. Within this process they therefore share one
+//! connection per segment, and hold it only while they copy rows.
 
 use super::catalog::Extent;
 use super::error::{StoreError, io_error, is_passing};
@@ -18,7 +18,8 @@ use std::time::Instant;
 
 /// Maximum number of unused segments that stay open.
 const IDLE_MAX: usize = 64;
-/// Maximum total size of the batches whose sizes are read to split an extent, in bytes.
+/// Splitting an extent adds up the sizes of the batches on one side. It stops at this many bytes,
+/// and estimates the size instead.
 const MEASURED_BYTES_MAX: u64 = 32 << 20;
 
 /// One segment, which is opened at its first use.
@@ -103,8 +104,8 @@ impl Segments {
     pub(super) fn drop_cache(&self, id: i64) {
         let file = self.file(id);
         let mut slot = file.lock();
-        // A third reference means that the segment may be open for appends, so its connection must
-        // stay open.
+        // `self.open` and this function hold two references. Any further one means that the segment
+        // may be open for appends, so its connection must stay open.
         if Arc::strong_count(&file) == 2 {
             *slot = None;
         } else if let Some(sql) = &*slot {
@@ -128,7 +129,8 @@ impl Segments {
     /// Deletes a segment that has no extents. Its space is free once the readers that have it open
     /// are done.
     pub(super) fn delete(&self, id: i64) -> std::io::Result<()> {
-        // Delete the file first, because it could be torn without its journal.
+        // Delete the segment before its journal. In the opposite order, a crash could leave a
+        // partly written segment that can no longer be rolled back.
         for path in [self.paths.segment(id), self.paths.segment_journal(id)] {
             match std::fs::remove_file(path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -172,7 +174,8 @@ impl Segments {
             Err(error) if is_passing(&error) && path.exists() => return Err(error.into()),
             Err(error) => format!("it can't be read from {}: {error}", path.display()),
         };
-        // SQLite does not report which row it could not read.
+        // SQLite does not report which row it could not read, so read the header alone to find the
+        // batch's base offset.
         let holder = || {
             self.rows(partition, extent, wanted.clone(), (Columns::Header, 1))
                 .ok()?
@@ -217,8 +220,8 @@ impl Segments {
         if holder.first().is_none_or(|row| row.header.base != at) {
             return Ok(None);
         }
-        // An extent of a migrated file may have gigabytes, so only the shorter side is read, and a
-        // long one is estimated.
+        // An extent of a migrated file may hold gigabytes. So measure only the shorter side, and
+        // estimate its size if it exceeds `MEASURED_BYTES_MAX`.
         let reads_left = at - extent.start <= extent.end - at;
         let side = if reads_left {
             extent.start..at

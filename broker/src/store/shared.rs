@@ -17,7 +17,8 @@ pub(super) struct Shared {
     pub(super) sealer: Sealer,
     pub(super) segments: Segments,
     pub(super) tuning: Tuning,
-    /// Updated after each commit, so the catalog may be newer than this, but never older.
+    /// The in-memory state of all logs. It is updated after each commit, so the catalog may be
+    /// newer than this state, but never older.
     logs: RwLock<Logs>,
     /// Incremented before a truncation is committed, and again once `logs` reflects it. Offsets are
     /// reused after a truncation, so a reader must not combine batches read before it with batches
@@ -75,8 +76,8 @@ impl Shared {
         verified
     }
 
-    /// Marks the extents of a segment to be checked and repaired. It marks the last offset of each,
-    /// because a file that is too short lacks their last batches.
+    /// Marks the extents of a segment to be checked and repaired. It marks the last offset of each
+    /// extent, because the last batches are the ones that a truncated file has lost.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
         for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
             .into_iter()

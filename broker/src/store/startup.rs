@@ -49,7 +49,8 @@ pub(super) fn load(
     recover::check_segments(&shared, records, &found.head)?;
     for (seal, found) in unknown {
         let is_needed = match keys::count_batches(&shared, records, Some(seal), 1) {
-            // The segment has had batches with this key, and they may be readable.
+            // Assume that the key is needed. The corrupt segment has held batches encrypted with
+            // it, and those may still be readable.
             Err(StoreError::Corrupt { .. }) => true,
             count => count.map_err(|error| OpenError::of_store(&path, error))? > 0,
         };
@@ -88,8 +89,8 @@ pub(super) fn load(
     Ok((shared, found))
 }
 
-/// Shrinks `pubsub.sqlite`. Its free pages and dead rows still hold records, unencrypted or under
-/// an earlier key.
+/// Shrinks `pubsub.sqlite`. This erases the records that remain in its free pages and dead rows,
+/// which may be unencrypted or encrypted with an earlier key.
 fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
     let (transaction, mut head) = (records.unchecked_transaction()?, found.head);
     found
@@ -162,7 +163,7 @@ impl Launch {
                 let result = caught(|| rewriter.run(inbox));
                 if result.is_err() {
                     drop(stopper.stop());
-                    // If the queue is full, the writer is awake.
+                    // Wake the writer. If the queue is full, the writer is already awake.
                     let _ = to_writer.upgrade().map(|jobs| jobs.try_send(Job::Close));
                 }
                 result

@@ -617,7 +617,8 @@ fn remove_meta_copy(dir: &Path) {
     volume::remove(&Paths::new(dir).meta_copy, volume::SQLITE_FILES).unwrap();
 }
 
-/// Returns a directory in memory if there is space, because syncs would take most of the time.
+/// Returns a temporary directory, in a memory file system if that has enough space. On a disk,
+/// syncs would take most of a test's time.
 fn scratch() -> TempDir {
     let has_space = rustix::fs::statvfs("/dev/shm")
         .is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 256 << 20);

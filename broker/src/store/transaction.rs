@@ -64,7 +64,7 @@ impl Draft<'_> {
         self.skip += count;
     }
 
-    /// Brings the replica's row and its producers up to date.
+    /// Updates the replica's row in the table `part`, and its stored producer state.
     pub(super) fn save(&mut self, sql: &Connection) -> rusqlite::Result<()> {
         let unsaved = self
             .rows()
@@ -101,7 +101,8 @@ pub(super) struct Transaction<'a> {
     /// `None` for a deleted log.
     drafts: BTreeMap<TopicPartition, Option<Draft<'a>>>,
     pub(super) head: Head,
-    /// Head rows from this id on are inserted at the end of the transaction.
+    /// Head rows with this id or a higher one are new in this transaction. They are not inserted
+    /// until the transaction ends.
     first_new_id: i64,
     pub(super) next_part: i64,
     pub(super) truncates: bool,
@@ -128,8 +129,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Takes the draft of a stored log. The caller must put it back unless an error occurs, or all
-    /// changes to it are lost.
+    /// Takes the draft of a stored log. Unless an error occurs, the caller must return the draft
+    /// with `put`. Otherwise all changes to the log are lost.
     pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
         self.drafts.remove(&partition).unwrap_or_else(|| {
             let log = self.logs.get(&partition)?;
@@ -195,8 +196,9 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Writes the new batches of prepared topics directly into segments. Their older batches in the
-    /// head are moved too, because the head must be the end of each log.
+    /// Writes the new batches of `topics` directly into segments, which `appender` must have
+    /// prepared. The older batches of the same logs are moved out of the head too, because the head
+    /// may hold only the end of a log.
     pub(super) fn bypass_head(
         &mut self,
         appender: &mut Appender,

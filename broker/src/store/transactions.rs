@@ -10,7 +10,8 @@ use rusqlite::{Connection, params};
 /// Indexed by the value of the column `kind`.
 const PARTS: [Part; 3] = [Part::Records, Part::Commit, Part::Abort];
 
-/// Applies a write, which appends the batches `added`, to a log that started at `log_start`.
+/// Updates the stored transaction rows for a write. `added` lists the transactional batches that
+/// the write appends, and `log_start` is the log start before the write.
 pub(super) fn write(
     sql: &Connection,
     (part, log_start): (i64, Offset),

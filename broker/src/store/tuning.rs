@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// An environment variable that makes segments small, so that tests roll them constantly.
+/// An environment variable that makes segments small, so that tests start new segments constantly.
 const SEGMENT_BYTES_VARIABLE: &str = "PUBSUB_TEST_SEGMENT_BYTES";
 
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +43,9 @@ impl Tuning {
         self.segment_bytes / 4
     }
 
-    /// Returns whether a topic's share of a commit goes directly into a segment. A direct write
-    /// takes five more syncs, so on slow disks it pays off only for more bytes. It also costs a
+    /// Returns whether the `bytes` that a commit writes to one topic go directly into a segment
+    /// instead of the head. A direct write needs five more syncs, so the threshold is higher on
+    /// slow disks. The threshold also grows with `partitions`, because a direct write changes a
     /// catalog page for each partition.
     pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
         let least = self.segment_bytes / 256;

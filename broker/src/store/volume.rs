@@ -107,8 +107,8 @@ pub(super) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The file suffixes of a database in WAL mode, in deletion order. The database comes first,
-/// because it could be torn without its log.
+/// The file suffixes of a database in WAL mode, in deletion order. The database is deleted first,
+/// because a database that is left without its log may be inconsistent.
 pub(super) const SQLITE_FILES: &[&str] = &["", "-wal", "-shm"];
 
 /// Removes the files with these suffixes in order, skipping those that do not exist.
@@ -303,8 +303,7 @@ pub(crate) struct Space {
 /// The default free-space threshold for rejecting records is 5 % of the file system, but at least
 /// this many bytes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The last part of the reserve, which not even group state may use: deletions and the metadata
-/// need it.
+/// Free bytes that not even group state may use, because deletions and the metadata need them.
 const RESERVE_KEPT_BYTES: u64 = 16 << 20;
 
 impl Space {

@@ -76,14 +76,15 @@ pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
         }
     }
 
-    // A new file gets its digest together with its identity.
+    // Skip a new file. It gets its digest when the volume's identity is written.
     if sql.query_row("SELECT EXISTS(SELECT 1 FROM volume)", [], |row| row.get(0))? {
         reset_digest(sql)?;
     }
     Ok(())
 }
 
-/// Recomputes the digest, which declares the current content of `pubsub.sqlite` correct.
+/// Recomputes and stores the digest, so that the current content of `pubsub.sqlite` is accepted as
+/// correct.
 pub(in crate::store) fn reset_digest(sql: &Connection) -> rusqlite::Result<()> {
     let (head, _) = Head::load(sql, |_, _| {})?;
     head.save_digest(sql, digest::compute(sql, RECORDS_TABLES)?)

@@ -51,8 +51,8 @@ pub(super) fn records() -> String {
     let batches = both(
         "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",
     );
-    // A partition's row does not count its batches in the head, and its log end may lag behind
-    // them.
+    // A replica's row in `part` does not include the size of its batches in the head, and its log
+    // end may not include them either. The view therefore adds them.
     format!(
         "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions; DROP VIEW IF EXISTS v_batches;
 DROP VIEW IF EXISTS v_records; DROP VIEW IF EXISTS stored;
@@ -87,10 +87,11 @@ pub(super) fn segment() -> String {
 
 /// Returns the statements that create `v_batches` and `v_records` over the view `stored`.
 ///
-/// A batch is a 68-byte header followed by frames, each with 21 bytes and a body. The flag 512 only
-/// means that compaction removed some frames. The inner query walks the frames of one batch, and
-/// collects the position and the first 21 bytes of each. `json_each` turns those into rows, because
-/// a join may not refer to its left side.
+/// A batch is a 68-byte header followed by frames. Each frame has a 21-byte header and a body. The
+/// batch flag 512 is ignored, because it only means that compaction removed some frames. The inner
+/// query walks the frames of one batch, and collects the position and the header of each in a JSON
+/// array. `json_each` turns that array into rows. This detour is needed because a joined subquery
+/// cannot refer to the left side of its join.
 fn over_stored() -> String {
     let next = format!("f.at + 4 + {}", little_endian("f.head", 0, 4));
     let length = little_endian("r.head", 0, 4);

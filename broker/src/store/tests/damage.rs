@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// Nothing changed, or the volume's own copies restored it.
+    /// The damage had no effect, or the volume repaired it from its own redundant copies.
     Harmless,
     /// The volume is in the state of an earlier commit. Comparing the log with other replicas
     /// detects that.

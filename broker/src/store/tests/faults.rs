@@ -161,8 +161,8 @@ impl Rig {
         Ok(())
     }
 
-    /// As [`Rig::recovers`]. Traces depend on the timing of threads, so a failure keeps its trace
-    /// and its image.
+    /// Like [`Rig::recovers`], but panics on failure. It first saves the trace and the disk image,
+    /// because traces depend on the timing of threads and cannot be reproduced.
     async fn assert_recovers(&self, trace: &Trace, count: usize, survivors: Survivors) {
         if let Err(error) = self.recovers(trace, count, survivors).await {
             let kept = TempDir::new().unwrap().keep();
@@ -176,8 +176,8 @@ impl Rig {
         }
     }
 
-    /// Checks power failures at the end of a trace, and soon after its fault. `turn` chooses among
-    /// them.
+    /// Checks the recovery from power failures at the end of a trace, and soon after the injected
+    /// fault at index `fault`. Unless the test is exhaustive, `turn` selects two of these cases.
     async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
         let soon = crash_points(trace)
             .into_iter()
@@ -230,9 +230,9 @@ fn story(trace: &Trace, count: usize) -> String {
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
-/// Returns the points just before each sync, and the end of the trace. These suffice: any disk
-/// state that a power failure can leave at another point is also possible at the next of these
-/// points, where at least as much is acknowledged.
+/// Returns the points just before each sync, and the end of the trace. Testing only these points is
+/// sufficient. Any disk state that a power failure can leave at another point is also possible at
+/// the next returned point, and at least as many writes are acknowledged by then.
 fn crash_points(trace: &Trace) -> Vec<usize> {
     let is_point =
         |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
@@ -331,7 +331,8 @@ async fn a_failed_sync_stops_the_store_and_loses_nothing() {
         let syncs = crash_points(&rig.run(&[])).len() - 1;
         for (turn, sync) in (0..syncs).step_by(stride(5)).enumerate() {
             let trace = rig.run(&[("FAULT_SYNC", sync)]);
-            // The number of syncs varies a little with the timing of background work.
+            // The run may end before it reaches this sync, because the number of syncs varies a
+            // little with the timing of background work.
             let is_fault = |event: &Event| matches!(event, Event::FailedSync { .. });
             let Some(fault) = trace.events.iter().position(is_fault) else {
                 continue;
@@ -368,8 +369,9 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
     );
     let acknowledged = notes(before, "acknowledged");
     for index in acknowledged..acknowledged + notes(after, "acknowledged") {
-        // The other thread may finish its step. The writer also continues until it learns of a
-        // failure in the rewriter's own files, on which no write depends.
+        // A sync fails on either the writer or the rewriter thread, and the other of the two may
+        // still finish its step. The writer may also acknowledge further writes until it learns of
+        // a failure in the rewriter's own files, because no write depends on those files.
         let (is_write, is_in_flight) = (
             matches!(plan.steps[index], Step::Write(_)),
             index < notes(before, "begun"),
@@ -425,8 +427,8 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
     let Some(fault) = trace.events.iter().position(is_fault) else {
         return;
     };
-    // Startup may fail. So may a drain, which only tests request, because it does not postpone its
-    // work as the rewriter does.
+    // Two failures are expected on a full disk: that of startup, and that of a drain. A drain
+    // exists only in tests, and does not postpone its work as the rewriter normally does.
     let begun = trace
         .events
         .iter()
@@ -446,8 +448,8 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
     rig.assert_recovers_after(&trace, fault, turn).await;
 }
 
-/// Shows that the other tests would detect a missing sync, and that a test with `kill -9` would
-/// not.
+/// Shows that the simulated power failures in this file would detect a missing sync, and that a
+/// test with `kill -9` would not.
 #[tokio::test]
 async fn a_missing_sync_is_noticed() {
     let omissions: [fn(&str, Node) -> bool; 4] = [

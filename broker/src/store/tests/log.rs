@@ -57,7 +57,8 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     }
     stop.store(true, Ordering::Relaxed);
     reading.join().unwrap();
-    // Expect about 16 MiB, plus the same amount each time a busy machine delayed a reader.
+    // Expect a log of about 16 MiB. It grows by another 16 MiB each time a busy machine delays a
+    // reader, so the limit is generous.
     assert!(
         longest < 64 << 20,
         "{longest} bytes of log for 96 MiB of records"

@@ -142,7 +142,8 @@ async fn without_space_for_a_copy_the_old_file_shrinks_while_it_is_rewritten() {
     let dir = TempDir::new().unwrap();
     let batches: Vec<_> = (0..60).map(|base| large(base, 100_000)).collect();
     old_volume(dir.path(), &[(A, batches.clone()), (B, batches.clone())]).await;
-    // An open descriptor shows how much disk space the file used when it was deleted.
+    // Keep the old file open, so that the test can still see how much disk space it used after it
+    // is deleted.
     let old = std::fs::File::open(dir.path().join("pubsub.sqlite")).unwrap();
     let opened = open_small(StoreConfig {
         free_bytes_min: Some(u64::MAX / 2),

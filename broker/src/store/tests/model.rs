@@ -18,10 +18,10 @@ struct Model {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Record counts of the batches.
+    /// Append batches with these record counts.
     Append(Vec<u64>),
-    /// Record counts of idempotent producers' batches, and a producer whose earlier batches are
-    /// forgotten.
+    /// Append batches of idempotent producers with these record counts. The second field is a
+    /// producer whose earlier batches are forgotten.
     Produce(Vec<u64>, u8),
     /// Truncate this many batches, then append one in a new epoch.
     Truncate(usize),

@@ -6,7 +6,7 @@ use super::*;
 async fn sealed_batches_open_only_with_their_key() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    // These leave their plaintext in free pages of the head.
+    // These unencrypted writes leave their plaintext in free pages of `pubsub.sqlite`.
     write(&opened.store, vec![append(B, 0, vec![batch(0, 3_000, 1)])])
         .await
         .unwrap();
@@ -84,7 +84,7 @@ async fn sealed_batches_open_only_with_their_key() {
         .into()
     );
     close(opened).await;
-    // Nothing needs the older key any more, although no record was deleted.
+    // The volume opens without the older key, although no record was deleted.
     let opened = open(with_key(dir.path(), KEY_2)).unwrap();
     assert_eq!(
         opened.store.read(A, 0, 9, usize::MAX).await.unwrap().len(),

@@ -26,12 +26,13 @@ pub(super) struct Expected {
 
 pub(super) struct Fixture {
     is_encrypted: bool,
-    /// The volume after a regular stop, after a crash, and after a crash that followed a
-    /// checkpoint.
+    /// Three copies of the volume: after a clean shutdown, after a crash, and after a crash that
+    /// followed a checkpoint.
     pub(super) volumes: [TempDir; 3],
-    /// A copy from earlier in the last run.
+    /// A copy of the volume, taken earlier during the last time that it was open.
     pub(super) older: TempDir,
-    /// The states of the last run, oldest first.
+    /// The expected contents after each commit during the last time that the volume was open,
+    /// oldest first.
     pub(super) history: Vec<Expected>,
     pub(super) hard: Hard,
 }
@@ -130,7 +131,7 @@ pub(super) fn copy(dir: &Path) -> TempDir {
     copy
 }
 
-/// A batch of one record with a key, whose timestamp is a thousand times its offset.
+/// A batch of one record with a key. The record's timestamp is a thousand times its offset.
 fn keyed(offset: Offset, bytes: usize) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(
@@ -161,7 +162,7 @@ fn receipts(id: u64) -> Vec<StoredReceipts> {
     }]
 }
 
-/// Fills a trimmed log, one with producers and transactions, and a compacted one.
+/// Writes three logs: a trimmed log, a log with producers and transactions, and a compacted log.
 async fn fill(store: &Store) {
     store
         .name_topics(vec![(A.topic, TopicName::try_from("orders").unwrap())])
@@ -311,7 +312,7 @@ pub(super) async fn answers(opened: &Opened) -> Answers {
         }
         note("epochs", shown(store.epochs(partition).await));
         note("compaction", shown(store.clean(partition).await));
-        // The headers have the checksums of the records.
+        // Comparing the headers is enough, because they contain the checksums of the records.
         let batches = read_all(store, partition).await;
         note(
             "batches",

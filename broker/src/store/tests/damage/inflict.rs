@@ -23,7 +23,7 @@ pub(super) enum FileDamage {
     FlippedBit,
     ZeroedPage,
     SwappedPages,
-    /// A write that the disk lost.
+    /// A page has its previous content, as if the disk had lost a write.
     OlderPage,
     Truncated,
     OlderCopy,
@@ -62,7 +62,8 @@ pub(super) fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-/// Opens a database so that closing it leaves its write-ahead log.
+/// Opens a database in such a way that closing the connection does not checkpoint or delete its
+/// write-ahead log.
 pub(super) fn connect(path: &Path) -> Connection {
     let sql = Connection::open(path).unwrap();
     sql.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)

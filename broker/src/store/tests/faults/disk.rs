@@ -1,9 +1,9 @@
-//! Replays a trace of `trace.c`, and builds what a disk may hold if the power fails after any part
-//! of it.
+//! Replays a trace from `trace.c`, and builds the contents that a disk may have if the power fails
+//! at any point in the trace.
 //!
-//! A write is durable once its file is synced, and a directory entry once its directory is. Until
-//! then, each page of a write and each change of a directory may survive or not, in any
-//! combination. A rename is atomic.
+//! A write is durable once its file is synced, and a directory entry is durable once its directory
+//! is synced. Until then, each page of a write and each change of a directory may survive or not,
+//! in any combination. A rename is atomic.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -265,8 +265,9 @@ impl Trace {
 
     /// Returns the changes among the first `count` events, and whether each is durable by then.
     fn changes(&self, count: usize) -> impl Iterator<Item = (&Change, bool)> {
-        // Iterate backward, so that these variables hold the outcome of the next sync. Linux does
-        // not write pages again after a failed sync.
+        // Iterate backward, so that at each change these variables show whether the next sync of
+        // its file or directory succeeded. Only that sync counts, because Linux does not write
+        // pages again after a failed sync.
         let (mut files, mut directories) = (vec![false; self.files.len()], Vec::<&str>::new());
         let mut changes = Vec::new();
         for event in self.events[..count].iter().rev() {

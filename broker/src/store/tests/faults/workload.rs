@@ -103,8 +103,9 @@ impl Workload {
     }
 }
 
-/// A commit of less than 512 bytes for a topic goes into the head, and one of 8 KiB into a segment.
-/// An extent has up to 2 KiB.
+/// Adds the steps of `Workload::Commits`. With this test's sizes, a commit of less than 512 bytes
+/// for a topic goes into the head, and a commit of 8 KiB goes into a segment. An extent has up to 2
+/// KiB.
 fn commits(plan: &mut Plan) {
     let in_epoch = |epoch, write| ReplicaWrite {
         leader_epoch: LeaderEpoch(epoch),
@@ -129,8 +130,8 @@ fn commits(plan: &mut Plan) {
         ..append(A, 0, vec![produced(3, 1, 1)])
     }]);
     plan.push(Step::Drain(true));
-    // Direct commits: one into a new segment, and one into a segment with acknowledged batches that
-    // also moves a batch out of the head.
+    // Two commits that bypass the head. The first goes into a new segment. The second goes into a
+    // segment that already has acknowledged batches, and also moves a batch out of the head.
     plan.write([append(A, 0, larges(4..20, 500))]);
     plan.write([append(A, 0, vec![produced(20, 2, 1)])]);
     plan.write([
@@ -152,8 +153,8 @@ fn commits(plan: &mut Plan) {
             }),
         ));
     }
-    // A full segment is followed by a new one, and is deleted after a trim. The segment of A is
-    // mostly dead, and is rewritten.
+    // Partition B fills a segment and continues in a new one, and the full segment is deleted after
+    // a trim. The trim leaves the segment of partition A mostly dead, so that segment is rewritten.
     plan.write([append(B, 0, larges(4..6, 70_000))]);
     plan.write([append(B, 0, larges(6..7, 9_000))]);
     plan.write([bare(B, 6, 7), in_epoch(2, bare(A, 8, 20))]);
