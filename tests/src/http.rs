@@ -54,11 +54,11 @@ impl Answer {
         self.json()
     }
 
-    /// Checks that this is a problem body (RFC 9457) of the given status and, unless empty, code;
-    /// returns it.
+    /// Asserts that the response is a problem body (RFC 9457) with the given `status` and `code`,
+    /// and returns the body. An empty `code` matches any code.
     ///
     /// # Panics
-    /// When it is not.
+    /// When the response does not match.
     #[track_caller]
     pub fn expect_problem(self, status: u16, code: &str) -> Value {
         assert_eq!(self.status, status, "wrong status: {self}");
@@ -70,10 +70,10 @@ impl Answer {
         problem
     }
 
-    /// Checks the form of a problem body and returns it.
+    /// Asserts that the response is a well-formed problem body, and returns the body.
     ///
     /// # Panics
-    /// When the media type or a member is wrong.
+    /// When the media type or a JSON field is wrong.
     #[track_caller]
     pub fn problem(&self) -> Value {
         let media = self.header("content-type");
@@ -106,8 +106,9 @@ impl Answer {
     }
 }
 
-/// Returns whether `detail` is a non-empty message or one of the old system's two other forms: a
-/// list of validation errors, or an object about a topic.
+/// Returns whether `detail` has one of three valid forms: a non-empty message, a list of validation
+/// errors, or an object that describes an error about a topic. The last two forms exist for
+/// compatibility with Pubsub's predecessor.
 fn is_detail(detail: &Value) -> bool {
     let text = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
     match detail {
@@ -176,7 +177,7 @@ pub fn show(base: &str, token: &str) {
     tokens.push((base.to_owned(), token.to_owned()));
 }
 
-/// The client. Belongs to one runtime; cloning is cheap.
+/// An HTTP client. It must be used on a single tokio runtime. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: reqwest::Client,
@@ -194,7 +195,8 @@ impl Http {
     /// # Panics
     /// When the underlying HTTP client cannot be built.
     pub fn new() -> Self {
-        // Losing the race to install the provider is fine: another test of this process did it.
+        // Installing the crypto provider fails if another test in this process has already
+        // installed it, which is harmless.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder()
             .timeout(REQUEST_TIMEOUT)

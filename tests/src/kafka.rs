@@ -32,7 +32,8 @@ impl Connection {
     /// Connects without authenticating.
     ///
     /// # Errors
-    /// Like every method here: the connection failed or was closed, or the response is malformed.
+    /// All methods of this type fail if the connection fails or is closed, or if the response is
+    /// malformed.
     pub async fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address)
             .await
@@ -112,8 +113,9 @@ impl Connection {
         self.receive().await
     }
 
-    /// As [`Connection::call`], in any version. In a [flexible](is_flexible) one, `body` writes
-    /// compact lengths, and must end each structure with [`Writer::tags`], the request included.
+    /// Like [`Connection::call`], but supports every version of the API. For a
+    /// [flexible](is_flexible) version, `body` writes compact lengths and must end each structure,
+    /// including the request itself, with [`Writer::tags`].
     pub async fn call_any(
         &mut self,
         api: Api,
@@ -123,8 +125,8 @@ impl Connection {
         let flexible = is_flexible(api, version);
         let mut to = Writer::answer(0, flexible, flexible);
         body(&mut to);
-        // Without the length and the correlation id, this is the header's tagged fields and the
-        // body.
+        // Drop the leading length and correlation id. The remaining bytes are the header's tagged
+        // fields and the body.
         let encoded = to.finish().split_off(8);
         let response = self.call(api, version, |to| {
             encoded

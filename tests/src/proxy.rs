@@ -20,10 +20,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// A link from one broker to another. It carries the first broker's requests and their responses.
+/// A directed link between two brokers. It carries the first broker's requests to the second, and
+/// the responses to those requests.
 pub type Link = (u32, u32);
 
-/// The maximum number of connections that wait for their caller to be identified.
+/// The maximum number of connections that can be queued for identification of the connecting
+/// broker.
 const CALLERS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -49,8 +51,8 @@ impl Default for Proxies {
 }
 
 impl Proxies {
-    /// Creates an empty set of proxies on its own runtime, because a shared cluster outlives
-    /// individual tests.
+    /// Creates an empty set of proxies. They run on their own runtime, because a shared cluster
+    /// outlives the runtimes of individual tests.
     ///
     /// # Panics
     /// When the runtime can't be started.
@@ -83,7 +85,8 @@ impl Proxies {
             .runtime
             .as_ref()
             .context("the proxies run until they are dropped")?;
-        // The broker is not listening yet, but a trial bind detects early that the port is in use.
+        // The proxy only starts listening when the broker does. Bind once now to detect early
+        // whether the port is in use.
         drop(std::net::TcpListener::bind(listen).with_context(|| format!("listen on {listen}"))?);
         let gone = Arc::new(Notify::new());
         self.doors
@@ -408,8 +411,8 @@ mod tests {
         through(listen, &listener).await;
     }
 
-    /// A link that is attributed to the wrong broker is never cut, so a controller that a test
-    /// isolates would still receive messages.
+    /// If a connection were attributed to the wrong broker, it would not be cut, and a controller
+    /// that a test isolates would still receive messages.
     #[test]
     fn a_connection_is_told_from_another_one_with_the_same_local_port() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\

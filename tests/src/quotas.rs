@@ -33,7 +33,7 @@ pub fn token_of(subject: Subject) -> String {
     )
 }
 
-/// One caller of a tenant's topic. Clones share their HTTP connections.
+/// A client that accesses a tenant's topic with one token. Clones share their HTTP connections.
 #[derive(Clone, Debug)]
 pub struct Team {
     /// The cluster that hosts the tenant.
@@ -42,16 +42,17 @@ pub struct Team {
     pub name: String,
     /// The tenant's topic, which has three replicas.
     pub topic: String,
-    /// The caller's token.
+    /// The token that this client sends.
     pub token: String,
     http: Http,
 }
 
 impl Team {
-    /// Creates a tenant and its topic, and returns its member once every broker knows both.
+    /// Creates a tenant and its topic, and waits until every broker knows both. Returns a client
+    /// that is a member of the tenant.
     ///
     /// # Panics
-    /// Like every method here: when a request that must succeed does not.
+    /// All methods of this type panic when a request that must succeed fails.
     pub async fn create(cluster: &Arc<Cluster>, partitions: u32, quotas: Value) -> Self {
         let name = unique("team");
         let (topic, token) = (
@@ -74,7 +75,7 @@ impl Team {
         team
     }
 
-    /// Returns another caller of the same topic, with its own connections.
+    /// Returns a client of the same topic that sends `token` and has its own connections.
     #[must_use]
     pub fn with_token(&self, token: String) -> Self {
         Self {
@@ -84,7 +85,7 @@ impl Team {
         }
     }
 
-    /// Returns an administrator as a caller of the same topic.
+    /// Returns a client of the same topic that authenticates as an administrator.
     #[must_use]
     pub fn administrator(&self) -> Self {
         self.with_token(token_of(Subject::Administrator))

@@ -1,4 +1,5 @@
-//! Garage, a real S3 server, on loopback, and a proxy in front of it that stalls or drops uploads.
+//! Runs Garage, a real S3 server, on the loopback interface. Also provides a proxy in front of
+//! Garage that stalls or drops uploads.
 
 use crate::cluster::await_condition::eventually;
 use crate::cluster::ports;
@@ -44,8 +45,8 @@ pub fn config(dir: &str, rpc: SocketAddr, api: SocketAddr) -> String {
     )
 }
 
-/// Waits for a new server, and creates the bucket and the key. `garage` runs the program with these
-/// arguments.
+/// Waits until a newly started server responds, and then creates the bucket and the access key. The
+/// `garage` closure must prepare a call of the Garage program with the arguments that it receives.
 ///
 /// # Panics
 /// When a command fails.
@@ -72,7 +73,7 @@ pub async fn set_up(garage: impl Fn(Vec<&str>) -> Call) {
     }
 }
 
-/// A server that runs until this is dropped.
+/// A Garage server that runs until this value is dropped.
 pub struct Server {
     _process: Process,
     /// The address of the S3 API.

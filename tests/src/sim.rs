@@ -2,8 +2,9 @@
 //! clock, a faulty network and disks that crash. Every invariant of `docs/internals/protocol.md` is
 //! checked on every step.
 //!
-//! [`run`] is a pure function of seed, scenario and weakenings. A failing run is repeated to record
-//! its trace as text, and its report includes the command that reproduces it.
+//! [`run`] is a pure function of the seed, the scenario and the weakenings (protocol rules that are
+//! deliberately disabled). A failing run is repeated to record its trace as text, and its report
+//! includes the command that reproduces it.
 
 pub mod changes;
 pub mod checks;
@@ -41,7 +42,7 @@ use world::{Flow, Setup, World};
 /// A named script of events. The seed decides everything that the script leaves open.
 #[derive(Clone, Copy)]
 pub struct Scenario {
-    /// As in `tests/README.md`, or the name of a fault mix.
+    /// The scenario's name as listed in `tests/README.md`, or the name of a mix of random faults.
     pub name: &'static str,
     /// Number of brokers.
     pub brokers: u32,
@@ -101,7 +102,7 @@ pub struct Violation {
     pub at_ms: u64,
     /// The numbers of the random faults that were injected before the violation.
     pub faults: Vec<u64>,
-    /// Whether the run skipped the other faults of the mix.
+    /// Whether the run injected only the faults in `faults` and skipped the rest of the mix.
     pub left_out: bool,
     /// The last events before the violation.
     pub trace: Vec<String>,

@@ -70,7 +70,7 @@ impl Stage {
         }
     }
 
-    /// Returns how many records each publisher got acknowledged so far.
+    /// Returns the number of acknowledged records of each publisher so far.
     pub fn acked(&self) -> Vec<usize> {
         self.progress
             .iter()

@@ -395,7 +395,8 @@ fn logs_of_the_charts_test_can_be_read_after_it() {
 
 #[test]
 fn no_label_is_given_twice() {
-    // `release` is a label of the ServiceMonitors too, and the others are the chart's own.
+    // These common labels collide with existing ones. The ServiceMonitors also set `release`, and
+    // the chart itself sets the other two.
     let common = r"commonLabels.release=a,commonLabels.app\.kubernetes\.io/part-of=b,commonLabels.helm\.sh/chart=c";
     let everything = root().join("charts/pubsub/ci/everything-values.yaml");
     let text = render(&["-f", everything.to_str().unwrap(), "--set", common]);
@@ -486,8 +487,8 @@ fn a_namespace_may_be_a_number() {
 
 #[test]
 fn a_chart_that_this_one_is_a_part_of_may_switch_it() {
-    // Helm passes the value that a parent chart's `condition: pubsub.enabled` reads to this chart
-    // too.
+    // A parent chart can use `condition: pubsub.enabled`. Helm also passes that value to this
+    // chart, as `enabled`, so this chart must accept it.
     assert_eq!(
         objects::parse(&render(&["--set", "enabled=true"])).len(),
         objects::parse(&render(&[])).len()
@@ -782,7 +783,8 @@ fn the_notes_have_lines_to_try_and_shout_what_is_off() {
             && notes.contains("NOT TOLERATED (!)"),
         "{notes}"
     );
-    // Only root may listen on local port 80.
+    // Only root may listen on local port 80, so the notes must suggest forwarding from another
+    // port.
     let notes = helm::notes(&["--set", "broker.service.port=80"]);
     assert!(
         notes.contains("service/pubsub 8080:80 ") && !notes.contains("127.0.0.1:80/"),
@@ -954,7 +956,8 @@ async fn an_api_server_takes_every_variant() {
             .unwrap_or_else(|error| panic!("{what}: {error:#}\n{object}"));
     };
     for (variant, objects) in rendered() {
-        // The server does not have the kinds of the Prometheus operator and of cert-manager.
+        // The API server lacks the CRDs of the Prometheus operator and cert-manager, so skip their
+        // objects.
         let foreign = ["monitoring.coreos.com/", "cert-manager.io/"];
         let known = objects.iter().filter(|object| {
             !foreign

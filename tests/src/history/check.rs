@@ -25,13 +25,15 @@ pub enum Rule {
     RefusedIsNotStored,
     /// Every stored record was published to the partition that stores it.
     NothingFromNowhere,
-    /// A record that was published once, or under a sequence number, is stored once.
+    /// A record is stored only once if it was published only once or was published with a sequence
+    /// number.
     StoredOnce,
     /// No two acknowledged records have the same offset (R3).
     OffsetGivenOnce,
     /// The records of one publish to one partition are stored contiguously, or not at all.
     BatchIsWhole,
-    /// Replicas hold the same record at the same offset (R2), from 0 on without gaps.
+    /// Replicas hold the same record at the same offset (R2). Their offsets start at 0 and have no
+    /// gaps.
     ReplicasAreEqual,
     /// Every record that was read is in the final log: only committed records are read (R6).
     ReadIsCommitted,
@@ -62,12 +64,12 @@ pub enum Rule {
     MetadataGoesForward,
     /// No broker reports a broken invariant or panics.
     NoAlarm,
-    /// No write-ahead log exceeds its size limit, regardless of readers.
+    /// No write-ahead log exceeds its size limit, even while clients are reading.
     WriteAheadIsBounded,
     /// A process exits only when the test stops it.
     ProcessesLive,
-    /// Once faults have ended, there is a controller, every partition has a leader and all its
-    /// replicas in sync (V1).
+    /// Once faults have ended, there is a controller, every partition has a leader, and all
+    /// replicas are in sync (V1).
     Recovers,
     /// The cluster keeps serving requests while one broker is faulty or all brokers are slow.
     ServesDuringFault,

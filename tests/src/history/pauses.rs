@@ -54,8 +54,8 @@ pub fn acknowledgements(history: &History) -> BTreeMap<usize, Vec<Ms>> {
 }
 
 fn longest(times: &[Ms], from: Ms, until: Ms) -> Ms {
-    // Only time after the fault is attributed to it. A pause that began earlier counts from the
-    // time of the fault.
+    // Only time after the fault is attributed to the fault, so a pause that began earlier is
+    // measured from `from`.
     let within = times
         .iter()
         .copied()
@@ -103,14 +103,15 @@ pub struct Cost {
     pub kind: String,
     /// When the fault was injected.
     pub at: Ms,
-    /// Longest pause of one publisher until the next fault.
+    /// The longest pause of any single publisher between this fault and the next.
     pub worst: Ms,
     /// The longest period before the next fault in which no publisher got an acknowledgement.
     pub service: Ms,
 }
 
-/// Returns the cost of each fault that has a `kind`, in chronological order. A fault is charged
-/// with the time until the next such fault, or until the last acknowledgement of the run.
+/// Returns the cost of each fault that has a `kind`, in chronological order. A fault's cost is
+/// measured until the next such fault or, for the last one, until the last acknowledgement of the
+/// run.
 pub fn costs(history: &History) -> Vec<Cost> {
     let each = acknowledgements(history);
     let mut all: Vec<Ms> = each.values().flatten().copied().collect();
@@ -197,7 +198,7 @@ mod tests {
             .faults
             .extend([fault(50, true), fault(60, false), fault(500, true)]);
         let costs = costs(&history);
-        // Publisher 1 was served at 100 and then not until the second fault.
+        // Publisher 1 got an acknowledgement at 100 ms, and no other before the second fault.
         assert_eq!(
             costs
                 .iter()

@@ -3,9 +3,9 @@
 use anyhow::ensure;
 use bytes::{Buf, BufMut, Bytes};
 
-/// The attribute of a transaction's records and markers.
+/// The batch attribute flag that is set on a transaction's records and markers.
 pub const TRANSACTIONAL: u8 = 0x10;
-/// The attribute of a marker.
+/// The batch attribute flag that is set on transaction markers.
 pub const CONTROL: u8 = 0x20;
 
 /// A record as Kafka clients see it.

@@ -50,11 +50,12 @@ impl Client {
         }
     }
 
-    /// Sends a request until its error code is not retriable. `write` and `read` get the whole
-    /// body.
+    /// Sends a request, and retries it while its error code is retriable. `write` encodes the whole
+    /// request body, and `read` decodes the whole response body.
     ///
     /// # Errors
-    /// Like every method here: all attempts within a minute failed or returned a retriable code.
+    /// All methods of this type fail if every attempt within a minute fails or returns a retriable
+    /// code.
     pub async fn call<T>(
         &mut self,
         target: Target<'_>,
@@ -119,8 +120,8 @@ impl Client {
         let mut from = Reader::new(&response, false);
         let (_throttle_ms, code, message) = (from.i32()?, from.i16()?, from.nullable_string()?);
         ensure!(!RETRIABLE.contains(&code), "{message:?}");
-        // After any other error, send the request to the same broker, which should return the same
-        // error.
+        // If the lookup failed with a non-retriable error, use the broker that was just queried. It
+        // should return the same error for the actual request.
         if code == 0 {
             Ok(self.node(&mut from)?.1)
         } else {
@@ -237,8 +238,9 @@ impl Client {
         }
     }
 
-    /// Returns the error code, and a group's committed offset or −1. With `stable`, a pending
-    /// offset gives error 88.
+    /// Returns the error code and a group's committed offset, which is −1 if there is none. With
+    /// `stable`, the error code is 88 (`UNSTABLE_OFFSET_COMMIT`) while a transaction has a pending
+    /// offset.
     pub async fn offset(
         &mut self,
         group: &str,
@@ -310,7 +312,7 @@ pub fn one_partition<'a>(
     })
 }
 
-/// Reads a list of topics with their partitions, and returns the first one's result.
+/// Reads a list of topics with their partitions, and returns the result for the first partition.
 ///
 /// # Errors
 /// The list is malformed or empty.

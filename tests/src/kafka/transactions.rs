@@ -1,5 +1,5 @@
-//! A transactional producer. It retries what a client library retries, and returns every other
-//! error code.
+//! A transactional producer. It retries the same errors as a client library, and returns every
+//! other error code.
 
 use super::batch::{self, Producer, Record};
 use super::client::{Client, Target, first_partition, one_partition};
@@ -13,7 +13,8 @@ use std::net::SocketAddr;
 /// A version of Kafka's transaction protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// The producer adds partitions and groups, and keeps its epoch.
+    /// The producer explicitly adds partitions and groups to a transaction, and keeps its epoch
+    /// from one transaction to the next.
     One,
     /// Writes add their partitions and groups implicitly, and each transaction has its own epoch.
     Two,
@@ -36,7 +37,8 @@ pub struct Commit<'a> {
 /// One producer. A transaction begins with its first write.
 #[derive(Debug)]
 pub struct Transactor {
-    /// For other requests, such as [`Client::read_committed`].
+    /// The underlying client, which can also send other requests, such as
+    /// [`Client::read_committed`].
     pub client: Client,
     /// The transactional id.
     pub id: String,
@@ -59,10 +61,11 @@ impl Transactor {
         }
     }
 
-    /// Starts a producer without a token, whose transactions time out after 15 minutes.
+    /// Starts a producer that has no token and a transaction timeout of 15 minutes.
     ///
     /// # Errors
-    /// As [`Client::call`], like every method here. Also fails if the broker rejects the request.
+    /// All methods of this type fail in the same cases as [`Client::call`]. This one also fails if
+    /// the broker rejects the request.
     pub async fn init(address: SocketAddr, id: &str, version: Version) -> anyhow::Result<Self> {
         let mut producer = Self::new(Client::new(address, None), id, version);
         let code = producer.start(900_000).await?;
@@ -174,7 +177,8 @@ impl Transactor {
         )
     }
 
-    /// Sends only a Produce request, and returns the error code and base offset.
+    /// Sends a Produce request without first adding the partition to the transaction, and returns
+    /// the error code and base offset.
     pub async fn send_batch(
         &mut self,
         topic: &str,
@@ -210,7 +214,8 @@ impl Transactor {
         response.await
     }
 
-    /// Commits an offset in the transaction without being a member, and returns the error code.
+    /// Commits an offset in the transaction without being a member of the group, and returns the
+    /// error code.
     pub async fn commit_offset(
         &mut self,
         group: &str,
@@ -242,7 +247,8 @@ impl Transactor {
         }
     }
 
-    /// Sends only a TxnOffsetCommit request, and returns the error code.
+    /// Sends a TxnOffsetCommit request without first adding the group to the transaction, and
+    /// returns the error code.
     pub async fn send_offset(&mut self, commit: Commit<'_>) -> anyhow::Result<i16> {
         let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
         let Commit {
@@ -331,7 +337,7 @@ impl Transactor {
         .await
     }
 
-    /// Waits until DescribeTransactions reports a state.
+    /// Waits until DescribeTransactions reports that the transaction is in `state`.
     pub async fn await_state(&mut self, state: &str) -> anyhow::Result<()> {
         const CONCURRENT_TRANSACTIONS: i16 = 51;
         let id = self.id.as_str();

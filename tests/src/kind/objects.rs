@@ -118,8 +118,8 @@ impl Namespace {
             let Err(error) = call.within(left + Duration::from_secs(10)).run().await else {
                 return;
             };
-            // `kubectl wait` starts from a list that may be older than the object, and fails if the
-            // object is not in that list.
+            // `kubectl wait` starts by listing objects. That list may be stale and lack a newly
+            // created object, which makes the command fail. Retry in that case.
             let too_early = format!("{error:#}").contains("(NotFound)") && self.has(object).await;
             assert!(
                 too_early && start.elapsed() < deadline,

@@ -49,7 +49,8 @@ impl Brokers for Release {
         format!("http://{}:{}", self.address, self.doors[&id])
     }
 
-    /// A pod's process cannot be identified from outside the cluster.
+    /// Always returns `None`, because a pod's process cannot be identified from outside the
+    /// cluster.
     fn run_of(&self, _: u32) -> Option<u32> {
         None
     }
@@ -94,8 +95,8 @@ impl Release {
         &self.address
     }
 
-    /// Issues an administrator's ticket and makes all test clients send it, because they connect
-    /// from outside the cluster.
+    /// Issues an administrator's ticket and makes all test clients send it. They need the ticket
+    /// because they connect from outside the cluster.
     ///
     /// # Panics
     /// When the release has no secret.
@@ -140,7 +141,7 @@ impl Release {
         format!("pubsub-broker-{}", id.saturating_sub(1))
     }
 
-    /// Returns the address of a broker inside the cluster, by its pod's name.
+    /// Returns a broker's URL inside the cluster, which uses the DNS name of its pod.
     pub fn inner_url(&self, id: u32) -> String {
         format!(
             "http://{}.pubsub-broker.{}.svc.cluster.local:8080",
@@ -246,7 +247,8 @@ impl Release {
             .expect("helm uninstalls the release");
     }
 
-    /// Deletes a pod without a grace period, as in a node failure, so the broker cannot hand over.
+    /// Deletes a pod without a grace period, as in a node failure, so the broker cannot hand over
+    /// its leadership.
     ///
     /// # Panics
     /// When the API server rejects the request.
@@ -492,7 +494,8 @@ pub async fn forget(namespace: &str) {
             .await
             .expect("helm uninstalls it");
     }
-    // If the custom resource definition is missing, this fails and there are no Topics.
+    // This command fails if the custom resource definition is missing. In that case there are no
+    // Topics to clean up.
     let topics = namespace
         .call(["get", "topics.pubsub.dev", "-o", "name"])
         .run()

@@ -101,7 +101,8 @@ impl<'a> TopicObject<'a> {
         found.with_context(|| format!("no condition {kind} in {conditions:?}"))
     }
 
-    /// Waits until a condition has the given `status` and, unless it is empty, the given `reason`.
+    /// Waits until a condition has the given `status` and `reason`. An empty `reason` matches any
+    /// reason.
     pub async fn wait_condition(&self, kind: &str, status: &str, reason: &str) -> Value {
         eventually(
             &format!("{kind} of {} is {status} {reason}", self.name),

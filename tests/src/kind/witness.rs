@@ -84,7 +84,7 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
 }
 
 /// Returns, for each broker that responds, whether it reports the topic as available. A lagging
-/// broker may be wrong, so only a unanimous result counts against the object.
+/// broker may be wrong, so the topic counts as unavailable only if all of these brokers agree.
 async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     let mut asked = JoinSet::new();
     for id in release.ids() {

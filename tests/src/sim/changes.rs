@@ -84,7 +84,8 @@ fn small(world: &mut World, below: u64) -> u32 {
 
 fn resized(world: &mut World, min_isr: u32) -> AlterTopicRequest {
     let replication_factor = Some(min_isr + small(world, 3));
-    // If `min_isr` is omitted and has its default value, it follows the replication factor.
+    // If the request omits `min_isr` and the topic has the default `min_isr`, that value changes
+    // along with the replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
     AlterTopicRequest {
         replication_factor,

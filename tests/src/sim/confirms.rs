@@ -1,6 +1,6 @@
-//! Leadership confirmations. Code that responds from a leader's memory must first confirm that the
-//! broker still leads. A leader that confirms holds every record that was committed when the
-//! request was made.
+//! Leadership confirmations. Before a broker serves a request from its in-memory leader state, it
+//! must confirm that it is still the leader. If the confirmation succeeds, the broker must hold
+//! every record that was committed when the confirmation was requested.
 
 use super::checks::{Checked, ensure};
 use super::world::{Happening, World};

@@ -1,5 +1,6 @@
-//! Each broker's check whether it is still a live member. Discovery never responds here, which is
-//! the harder case.
+//! Simulates the check by which each broker determines whether it is still a live member of the
+//! cluster. The discovery service never responds in the simulator, so brokers must rely on their
+//! peers, which is the harder case.
 
 use super::network::Body;
 use super::world::World;

@@ -136,7 +136,8 @@ impl World {
             control::Action::Reply { ticket, result } => self.answered(ticket, result),
             control::Action::Event(event) => self.observe(id, serial, &event),
             control::Action::Pause { pause, .. } => {
-                // Publishes continue, because safety must not depend on a pause.
+                // The simulator reports the pause as complete without stopping publishes, because
+                // safety must not depend on the pause.
                 let input = Box::new(control::Input::Paused(pause));
                 self.schedule_inner(
                     id,
@@ -159,7 +160,8 @@ impl World {
             return Ok(());
         };
         if node.promises_full && node.disk.hard != hard {
-            // Nothing after a failed write may happen.
+            // The write fails, so kill the broker. None of the actions that follow a failed write
+            // may be performed.
             self.kill(id);
             return Ok(());
         }

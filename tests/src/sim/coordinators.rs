@@ -14,7 +14,8 @@ use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 
-/// The name of the topic that holds the groups. The real one can't be created with one partition.
+/// The name of the topic that holds the groups. The simulator does not use the real internal topic,
+/// because that topic can't be created with only one partition.
 const TOPIC: &str = "groups";
 /// How long the shell waits for an append or a proof of leadership, in milliseconds.
 const TIMEOUT_MS: u64 = 6_000;
@@ -56,11 +57,11 @@ pub(crate) enum GroupInput {
 /// The purpose of an in-flight ticket.
 #[derive(Debug)]
 enum Purpose {
-    /// The barrier before the log is read.
+    /// An append that acts as a barrier. The log is loaded after it has been committed.
     Barrier,
-    /// Records, and the snapshot that is to follow them.
+    /// An append of records. `snapshot` is to be appended after them.
     Records { snapshot: Vec<Record> },
-    /// A snapshot.
+    /// An append of a snapshot.
     Snapshot,
     /// A proof of leadership.
     Proof,
@@ -83,10 +84,11 @@ pub struct Coordinators {
 }
 
 impl World {
-    /// Creates the internal topic, and members that share the topic of orders.
+    /// Creates the internal topic. From then on, the workload includes group members that consume
+    /// the topic `orders`.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, or V1 if it could not be created.
+    /// [`super::world::Stop`] if an invariant broke, or V1 if the topic could not be created.
     pub fn begin_groups(&mut self) -> Flow {
         self.coordinators.topic = Some(self.create_topic(TOPIC, 1, 3, 2)?);
         Ok(())
@@ -276,8 +278,8 @@ impl World {
         }
     }
 
-    /// Appends a batch only if its term is still current. A later term has replayed newer records,
-    /// and the batch must not be written after them.
+    /// Appends a batch only if the term that produced it is still current. A later term has already
+    /// replayed the log, and a stale batch must not be written after the newer records.
     fn append_in_term(&mut self, id: BrokerId, ticket: Ticket, batch: Batch) -> Checked {
         let (Some(partition), Some(waits)) = (
             self.groups_partition(),
@@ -303,11 +305,11 @@ impl World {
         )
     }
 
-    /// Handles the response to an append if the append was a coordinator's, and returns whether it
-    /// was.
+    /// Handles the response to an append that a coordinator made. Returns `false` if the append was
+    /// not a coordinator's.
     ///
     /// # Errors
-    /// Any invariant that the resulting responses to members break.
+    /// Any invariant that is broken by the resulting responses to members.
     pub(crate) fn groups_appended(
         &mut self,
         id: BrokerId,
@@ -464,8 +466,9 @@ impl World {
             groups: Some(groups),
         }) = held
         else {
-            // This broker is not the coordinator, or not yet. Requests that settle late already got
-            // a response when their term ended.
+            // This broker is not the coordinator, or is still loading the log. Reject new requests
+            // and ignore all other inputs. Requests from an earlier term already got a response
+            // when that term ended.
             return match input {
                 Input::Request { ticket, .. } => {
                     self.member_answered(ticket, Err(pubsub_core::group::GroupError::Unavailable))

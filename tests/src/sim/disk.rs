@@ -1,6 +1,6 @@
-//! The disk of one simulated broker. The promise file is synced immediately, while record writes
-//! complete later and in order. A crash keeps a prefix of the record writes, which includes all
-//! that were reported as synced.
+//! The disk of one simulated broker. The promise file, which holds the election state, is synced
+//! immediately, while record writes complete later and in order. A crash keeps a prefix of the
+//! record writes, and that prefix includes every write that was reported as synced.
 
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{
@@ -118,8 +118,8 @@ impl Log {
         &self.batches[first.min(last)..last]
     }
 
-    /// Returns whole batches from the one that starts at `from`, at most `bytes_max` but at least
-    /// one.
+    /// Returns consecutive whole batches, beginning with the batch that starts at `from`. Their
+    /// total size is at most `bytes_max`, except that the first batch is always included.
     pub fn load(&self, from: Offset, bytes_max: usize) -> Vec<Batch> {
         let mut bytes = 0;
         let mut found = Vec::new();

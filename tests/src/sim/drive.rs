@@ -1,5 +1,5 @@
-//! The operations of scripts other than faults: client traffic, state queries, and the check that
-//! the cluster recovers.
+//! Operations for scenario scripts, apart from fault injection: client traffic, state queries, and
+//! the check that the cluster recovers.
 
 use super::checks::logs;
 use super::checks::{Checked, ensure};
@@ -49,8 +49,8 @@ impl World {
         }
     }
 
-    /// Returns the broker that leads the control plane with the highest epoch, among running
-    /// processes.
+    /// Returns the running broker that considers itself the controller. If several do, returns the
+    /// one with the highest epoch.
     pub fn controller(&self) -> Option<BrokerId> {
         let leading = self.nodes.values().filter_map(|node| {
             let process = node.process.as_ref()?;
@@ -510,8 +510,9 @@ impl World {
         }
     }
 
-    /// Peers that a wrong discovery response removed stay removed. Only merging the peer lists
-    /// protects against that.
+    /// Returns the peers that a broker knows after the faults end. Healing does not restore peers
+    /// that an incorrect discovery response removed, so a broker's only protection is to merge peer
+    /// lists instead of replacing them.
     fn known_after_healing(&self, id: BrokerId) -> std::collections::BTreeSet<BrokerId> {
         self.network.known.get(&id).cloned().unwrap_or_default()
     }
@@ -580,8 +581,8 @@ impl World {
         })
     }
 
-    /// Returns whether a partition's last in-sync replica was on a lost volume. That happens to a
-    /// topic created before the loss was detected.
+    /// Returns whether a partition's last in-sync replica was on a lost volume. This can happen if
+    /// the topic was created before the loss was detected.
     fn is_lost(&self, entry: &PartitionEntry, min_isr: u32) -> bool {
         entry.isr.is_empty() && self.volumes_lost >= min_isr.max(1)
     }

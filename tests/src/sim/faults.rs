@@ -1,5 +1,5 @@
 //! Random fault mixes. The faults in a mix determine which bugs it can find. The ordinary mix has
-//! the faults of a bad week in production. The storms concentrate on the rare interleavings that
+//! faults that are common in production. The storm mixes concentrate on the rare interleavings that
 //! matter for elections or replication.
 
 use super::world::{Flow, World};
@@ -138,8 +138,8 @@ pub(super) fn restart(world: &mut World, id: BrokerId) {
     world.start(id);
 }
 
-/// Instant restarts, links that flip every 100 ms, delays up to 800 ms, stopped controllers and
-/// forced probes.
+/// Injects instant restarts, links that go up or down every 100 ms, delays of up to 800 ms, stopped
+/// controllers and forced probes.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.
@@ -185,8 +185,8 @@ pub fn force_probes(world: &mut World) {
     }
 }
 
-/// Leader changes every second, one-way cuts of replication links, slow and lossy disks, restarts,
-/// and at most one lost volume.
+/// Injects a leader change every second, one-way cuts of replication links, slow and lossy disks,
+/// restarts, and at most one lost volume.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.

@@ -34,19 +34,19 @@ pub(crate) enum Happening {
         took_ms: u64,
         actions: Vec<control::Action>,
     },
-    /// The oldest queued write is on the disk.
+    /// A sync of the oldest queued writes completes.
     Synced { process: u64 },
-    /// From the shell to the control plane.
+    /// The shell passes an input to the control plane.
     Control {
         process: u64,
         input: Box<control::Input>,
     },
-    /// From the shell to the replicas.
+    /// The shell passes an input to the replicas.
     Replicas {
         process: u64,
         input: Box<partition::Input>,
     },
-    /// From the shell to the groups.
+    /// The shell passes an input to the group coordinator.
     Groups {
         process: u64,
         input: Box<GroupInput>,

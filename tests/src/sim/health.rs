@@ -26,8 +26,8 @@ impl World {
             .sync_ms = ms;
     }
 
-    /// Kills a broker and undoes its later record writes, as a corrupt write-ahead log does. The
-    /// broker cannot detect that at startup.
+    /// Kills a broker and reverts its logs to `older`, as a corrupt write-ahead log would. The
+    /// broker cannot detect the loss at startup.
     pub fn lose_writes(&mut self, id: BrokerId, older: Logs) {
         self.kill(id);
         let node = self

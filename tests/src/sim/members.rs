@@ -22,8 +22,9 @@ const MEMBERS: usize = 3;
 const TOPICS: [&str; 2] = ["orders", "returns"];
 /// How long a consumer waits for a response, in milliseconds.
 const TIMEOUT_MS: u64 = 3_000;
-/// How long a consumer can rely on owning an assigned partition, counted from its request. It is
-/// shorter than the session because a coordinator's clock may run 5% fast.
+/// How long a consumer can rely on owning an assigned partition, in milliseconds from the time it
+/// sent its request. This is shorter than the session timeout, because a coordinator's clock may
+/// run 5% fast.
 const LEASE_MS: u64 = GROUP_SESSION_MS * 9 / 10;
 /// The deadline for processing all records. The sessions of dead consumers must expire first,
 /// possibly on a coordinator that has just started.
@@ -39,7 +40,8 @@ struct Member {
     owned: BTreeMap<TopicPartition, Offset>,
     /// For each topic, the time until which its ownership of its partitions is guaranteed.
     leases: BTreeMap<TopicId, u64>,
-    /// The request that it waits for, and since when.
+    /// The ticket of the request that it is waiting for, and the time at which it sent that
+    /// request.
     waiting: Option<(u64, u64)>,
     rests_until: u64,
     kafka: Option<kafka::Client>,
@@ -87,7 +89,7 @@ pub struct Members {
     pub fenced: u64,
     /// The state for consumers that are Kafka clients.
     pub kafka: kafka::KafkaSide,
-    /// How many of every three new consumers use Kafka's consumer protocol.
+    /// How many out of every three new consumers use Kafka's consumer protocol.
     pub subscribers_of_three: u64,
 }
 
@@ -166,7 +168,8 @@ impl Members {
 }
 
 impl World {
-    /// Returns whether faults beyond what the cluster tolerates may have lost records of the group.
+    /// Returns whether the group's records may have been lost, because there were more faults than
+    /// the cluster tolerates.
     fn groups_are_excused(&self) -> bool {
         self.groups_partition()
             .is_none_or(|at| self.logs.is_excused(at, self.min_isr(at)))
@@ -226,7 +229,8 @@ impl World {
 
     fn member_joins(&mut self, which: usize) {
         let topics = self.shared_topics();
-        // A run with one topic draws no number here, so that its seeds keep their meaning.
+        // Don't draw a random number if there is only one topic, so that recorded seeds still
+        // produce the same runs.
         let topic = if topics.len() > 1 {
             self.rng.pick(&topics)
         } else {
@@ -280,8 +284,9 @@ impl World {
         ticket
     }
 
-    /// Sends a request to the coordinator according to a random broker, or else to that broker
-    /// itself.
+    /// Looks up the coordinator in a random broker's image, and sends the request there.
+    /// Occasionally, or if that broker knows no coordinator, sends the request to that broker
+    /// instead.
     pub(crate) fn send_to_coordinator(
         &mut self,
         after_ms: u64,
@@ -551,7 +556,8 @@ impl World {
             shared.iter().find(behind).copied()
         };
         let mut turn = 0;
-        // A subscriber's session is four and a half times as long.
+        // With Kafka's consumer protocol, the session timeout is four and a half times as long, so
+        // allow more time.
         let finish_ms = if self.members.subscribers_of_three > 0 {
             5 * FINISH_MS
         } else {

@@ -16,11 +16,11 @@ use std::rc::Rc;
 pub enum Body {
     /// A control message.
     Control(Message),
-    /// A notice.
+    /// A one-way notice, such as a health report or a log comparison message.
     Notice(Notice),
     /// A request for the receiver's view of the live brokers.
     MembershipRequest,
-    /// The response to it.
+    /// The response to a `MembershipRequest`.
     Membership(Option<Membership>),
     /// A replication request.
     Push {
@@ -84,7 +84,7 @@ pub struct Network {
     held: Vec<Packet>,
     /// For each broker, the peers whose addresses it knows.
     pub known: BTreeMap<BrokerId, BTreeSet<BrokerId>>,
-    /// Brokers whose address belongs to another one now.
+    /// Maps a broker to the other broker that now has its address.
     pub reused: BTreeMap<BrokerId, BrokerId>,
     /// The number of packets that reached the wrong broker.
     pub misdirected: u64,

@@ -84,7 +84,7 @@ pub struct Process {
     pub monitor: Monitor,
     /// Its contact with the other brokers.
     pub contact: Contact,
-    /// When its current disk probe started, or its next one starts.
+    /// The start time of its current disk probe or, if none is running, of the next one.
     pub probe_at: u64,
     /// Whether it refuses new client connections.
     pub at_connection_limit: bool,
@@ -98,8 +98,8 @@ pub struct Process {
     pub control_tick: Option<u64>,
     /// When its replicas' next tick is scheduled.
     pub replicas_tick: Option<u64>,
-    /// The arrival time of the latest message between its own state machines. It keeps these
-    /// messages in order.
+    /// The arrival time of the latest message between its own state machines. Later messages are
+    /// not scheduled before this time, which keeps them in order.
     pub inner_at: u64,
     /// Pushes that wait for their response.
     pub outstanding: BTreeMap<BrokerId, u64>,
@@ -131,10 +131,11 @@ pub struct Node {
     pub stopping: bool,
     /// An earlier snapshot of its volume.
     pub copy: Option<Disk>,
-    /// Whether its volume was restored from such a snapshot, and no process on it has registered
-    /// yet.
+    /// Whether its volume was restored from the snapshot in `copy`, and no process has registered
+    /// with the controller since.
     pub old_copy: bool,
-    /// Whether its promise file is full. A process that has to write to it exits.
+    /// Whether writes to its promise file fail because the disk is full. A process that has to
+    /// write to the file exits.
     pub promises_full: bool,
     /// How long its syncs of election state and its disk probes take.
     pub sync_ms: u64,

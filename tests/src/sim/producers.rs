@@ -18,7 +18,7 @@ use uuid::Uuid;
 /// How many producers a run has.
 const PRODUCERS: usize = 3;
 
-/// One producer in one partition.
+/// The state of one producer for one partition.
 #[derive(Clone, Debug, Default)]
 struct Lane {
     epoch: u16,
@@ -44,8 +44,8 @@ struct Try {
 pub struct Producers {
     lanes: BTreeMap<(usize, TopicPartition), Lane>,
     tries: BTreeMap<u64, Try>,
-    /// Producer epoch, next sequence and end of the last batch by partition and producer, as
-    /// committed.
+    /// For each partition and producer id: the producer epoch, the next sequence number, and the
+    /// end offset of the last committed batch.
     committed: BTreeMap<(TopicPartition, Uuid), (u16, u32, Offset)>,
     /// The number of attempts that the leader reported as duplicates.
     pub duplicates: u64,
@@ -58,8 +58,8 @@ fn id(which: usize) -> Uuid {
 }
 
 impl Producers {
-    /// Checks newly committed batches. A producer with no batch left in the log, which starts at
-    /// `start`, is treated as new.
+    /// Checks newly committed batches. `start` is the log start offset. A producer that has no
+    /// batch left in the log is treated as new.
     ///
     /// # Errors
     /// P1.
@@ -90,8 +90,8 @@ impl Producers {
         Ok(())
     }
 
-    /// Handles the response to an attempt, and returns the publishes that it settles with their
-    /// results.
+    /// Handles the response to an attempt. Returns the publishes that the response acknowledges,
+    /// each with its result.
     ///
     /// # Errors
     /// P1 or R1.
@@ -277,7 +277,8 @@ impl World {
             .is_some_and(|lane| lane.batch.is_some())
     }
 
-    /// Handles a response if it is for an idempotent producer, and returns whether it was.
+    /// Handles a response to an idempotent producer. Returns `false` if the response is for another
+    /// kind of client.
     ///
     /// # Errors
     /// P1 or R1.

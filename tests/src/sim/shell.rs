@@ -141,7 +141,8 @@ impl World {
             self.logs.hidden(id, partition);
             return Ok(());
         };
-        // Most views differ from the one before only in their followers.
+        // Most views differ from the previous one only in the state of the followers. The log scan
+        // below is skipped for those.
         let is_new = process
             .views
             .insert(partition, view.clone())

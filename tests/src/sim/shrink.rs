@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 /// The maximum number of runs spent on one violation. Each takes a few milliseconds.
 const RUNS_MAX: usize = 200;
 
-/// Returns the violation of the smallest run that was found, with its trace. A violation without
-/// random faults stays as it is.
+/// Returns the violation and trace of the smallest failing run that was found. A run without random
+/// faults is not shrunk.
 pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
     let breaks = |kept: &BTreeSet<u64>| {
         let smaller = Run {

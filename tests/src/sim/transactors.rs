@@ -55,15 +55,16 @@ struct Transactor {
 enum Stage {
     Init,
     Ready,
-    /// `writes` holds the unacknowledged writes, and the producer sends the last of them. In
-    /// version 1 it first adds that participant.
+    /// `writes` holds the writes that are not acknowledged yet, and the producer is sending the
+    /// last of them. In version 1, it first adds that write's partition or group to the
+    /// transaction.
     Writing {
         index: usize,
         writes: Vec<Write>,
         is_added: bool,
     },
-    /// If `is_clean` is false, a write has an unknown outcome, so version 1 needs a new epoch
-    /// afterwards.
+    /// The producer is committing or aborting. If `is_clean` is false, a write has an unknown
+    /// outcome, so a version 1 producer needs a new epoch afterwards.
     Ending {
         index: usize,
         commits: bool,
@@ -85,14 +86,15 @@ pub(crate) struct Transactors {
     partitions: Vec<TopicPartition>,
     lives: u64,
     list: BTreeMap<u64, Transactor>,
-    /// The highest epoch that each id was given.
+    /// The highest producer epoch that was issued for each transactional id.
     epochs: [u16; NAMES],
     /// The purpose of each in-flight ticket, and whether its response will be lost.
     purposes: BTreeMap<u64, (Purpose, bool)>,
     writers: BTreeMap<u64, Writer>,
-    /// Whether requests are lost, repeated and delayed, and producers give up.
+    /// Whether client faults are enabled: requests are lost, repeated and delayed, and producers
+    /// give up.
     is_fallible: bool,
-    /// Whether the last read of each id's group found no pending offsets.
+    /// For each transactional id, whether the last read of its group found no pending offsets.
     is_settled: [bool; NAMES],
     pub(crate) checks: TransactionChecks,
 }
@@ -161,7 +163,8 @@ impl World {
         self.transactors.is_fallible = true;
     }
 
-    /// Every producer that is not waiting sends its next request, and perhaps another one starts.
+    /// Makes every producer that is not waiting send its next request, and occasionally starts a
+    /// new producer.
     pub(crate) fn transactors_act(&mut self) {
         for name in 0..NAMES {
             let count = self
@@ -350,8 +353,8 @@ impl World {
         );
     }
 
-    /// Handles Produce and TxnOffsetCommit as a broker does. The write is verified with the
-    /// coordinator unless the transaction is already open there.
+    /// Handles Produce and TxnOffsetCommit as a broker does. The write is first verified with the
+    /// transaction coordinator, unless the transaction is already open in the target partition.
     fn send_write(
         &mut self,
         life: u64,
@@ -478,7 +481,8 @@ impl World {
             return;
         };
         match (purpose, error) {
-            // Only a later transaction can have a higher epoch.
+            // A fenced marker counts as written. Only a later transaction can have a higher
+            // producer epoch, so this transaction has already ended in the partition.
             (
                 Purpose::Marker { writer, place },
                 None | Some(AppendError::ProducerFenced { .. }),
@@ -574,10 +578,10 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// Returns whether a version 1 producer has moved past this request. Version 1 cannot
-    /// distinguish a producer's transactions, so a request that reaches the coordinator during the
-    /// next one would join or end it. Such requests are dropped. Requests that the coordinator has
-    /// verified may be delayed arbitrarily.
+    /// Returns whether a version 1 producer has already moved on to a later request. Such an
+    /// outdated request is dropped: version 1 cannot distinguish a producer's transactions, so the
+    /// request could join or end the producer's next transaction. Requests that the coordinator has
+    /// already verified are not dropped, and may be delayed arbitrarily.
     fn is_overtaken(&self, life: u64, step: u64) -> bool {
         let transactor = &self.transactors.list[&life];
         !transactor.raises_epoch && transactor.step != step

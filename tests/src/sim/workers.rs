@@ -24,14 +24,15 @@ const TOPIC: TopicId = TopicId(Uuid::from_u128(0x770b));
 const FOUND_MAX: u64 = 20;
 /// The interval between a coordinator's ticks, in milliseconds.
 pub(crate) const TICK_MS: u64 = 250;
-/// The time within which all records must be settled after the faults end. Each worker that
-/// disappeared costs half a minute.
+/// The time within which all records must be finished or dead-lettered after the faults end, in
+/// milliseconds. It is long because a record held by a worker that disappeared is redelivered only
+/// after the 30-second acknowledgement timeout.
 const FINISH_MS: u64 = 600_000;
 
 /// The request that a worker waits for.
 #[derive(Debug)]
 enum Asked {
-    /// A take, with the records that were already settled when it was sent.
+    /// A take, with the records that were already finished or dead-lettered when it was sent.
     Take(BTreeSet<Offset>),
     Done(Receipt),
     Other,
@@ -72,8 +73,8 @@ impl Workers {
         })
     }
 
-    /// Checks the records returned by a take. A record must not be redelivered if it was settled
-    /// before the take was sent.
+    /// Checks the records returned by a take. A record must not be redelivered if it was finished
+    /// or dead-lettered before the take was sent.
     fn given(&self, worked: &Worked, ended: &BTreeSet<Offset>) -> Checked {
         for (receipt, _) in &worked.taken {
             let offset = receipt.offset;
@@ -265,7 +266,7 @@ impl World {
         }
     }
 
-    /// Runs the workers, without further failures, until every record is settled.
+    /// Runs the workers, without further failures, until every record is finished or dead-lettered.
     ///
     /// # Errors
     /// [`super::world::Stop`] if an invariant broke, V1 if it takes too long.

@@ -203,8 +203,8 @@ impl World {
         self.admin(to, command);
     }
 
-    /// Returns the partitions that clients publish to, with their leaders: all but those that hold
-    /// groups.
+    /// Returns the partitions that clients publish to, with their leaders. This excludes the
+    /// partitions that store group state.
     fn data_partitions(&self, image: &Image) -> Vec<(TopicPartition, Option<BrokerId>)> {
         let all = logs::partitions(image).filter(|(partition, ..)| !self.is_groups(*partition));
         all.map(|(partition, _, entry)| (partition, entry.leader))

@@ -77,9 +77,10 @@ pub struct World {
     pub(crate) logs: LogChecks,
     pub(crate) trace: Trace,
     pub(crate) broken: Option<Broken>,
-    /// Chance of a crash at each boundary between two actions, in 100 000.
+    /// The probability that a broker crashes between any two actions, in parts per 100,000.
     pub crash_rate: u64,
-    /// Whether a controller hands over to a broker with a higher id that has been back for a while.
+    /// Whether a controller hands over its role to a broker with a higher id, once that broker has
+    /// been running again for a while.
     pub preempt: bool,
     /// The range of the pause between two client actions, in milliseconds. `None` while clients are
     /// stopped.
@@ -173,8 +174,8 @@ impl World {
         {
             return;
         }
-        // Generators with adjacent seeds give the same numbers one step apart, so spread these
-        // seeds widely.
+        // Generators with adjacent seeds produce the same sequence shifted by one step, so give the
+        // faults widely spaced seeds.
         let dice = Rng::new(self.setup.seed ^ (number + 1).wrapping_mul(0xD1B5_4A32_D192_ED03));
         let others = std::mem::replace(&mut self.rng, dice);
         happen(self);
@@ -446,8 +447,8 @@ impl World {
         Err(Stop)
     }
 
-    /// Runs until `done`, which is checked every 10 ms, or until `ms` have passed. Returns whether
-    /// it was done.
+    /// Runs until `done` returns true or `ms` milliseconds have passed. `done` is called every 10
+    /// ms. Returns whether `done` returned true.
     ///
     /// # Errors
     /// [`Stop`] once an invariant is broken.
@@ -556,8 +557,8 @@ impl World {
         }
     }
 
-    /// Consumes a scheduled tick and returns whether it is due. A stale tick, which an earlier one
-    /// has replaced, is not.
+    /// Consumes a scheduled tick and returns whether it is due. Returns `false` for a stale tick,
+    /// which was superseded by a tick scheduled for an earlier time.
     fn tick_is_due(&mut self, id: BrokerId, control: bool) -> bool {
         let now = self.now;
         let Some(process) = self

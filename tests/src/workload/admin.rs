@@ -17,8 +17,8 @@ const TIMEOUT_MS: u64 = 3_500;
 /// Time between two changes.
 const BETWEEN: Duration = Duration::from_millis(150);
 
-/// Classifies the response to a mutating request. The reason in a failed outcome begins with the
-/// error code.
+/// Classifies the response to a mutating request as acknowledged, rejected or unknown. In the last
+/// two cases, the reason text begins with the error code.
 pub(super) fn sort(answer: &Answer) -> Outcome<()> {
     let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let why = || format!("{} {answer}", body["code"].as_str().unwrap_or("?"));

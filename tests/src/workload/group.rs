@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How long a member waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a broker waits for a record.
+/// How long a broker waits for a record during a poll, in milliseconds.
 const WAIT_MS: u64 = 100;
 
 /// The configuration of one group member.
@@ -21,7 +21,7 @@ pub struct Member {
     pub name: String,
     /// The topic that the group reads.
     pub topic: String,
-    /// Seed of its choice of brokers.
+    /// The seed for its random choice of brokers.
     pub seed: u64,
 }
 

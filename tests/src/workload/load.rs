@@ -23,8 +23,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts publishers (`acks=all`, each value sent once) and readers that use any broker, and
-    /// records which broker is the controller.
+    /// Starts publishers (`acks=all`, each value sent once) and readers that use any broker. Also
+    /// starts recording which brokers claim to be the controller.
     pub fn start(
         cluster: &Arc<impl Brokers + 'static>,
         topic: &Topic,
@@ -58,7 +58,7 @@ impl Load {
         self.stage.acked().iter().sum()
     }
 
-    /// Waits until `more` records were acknowledged from now on.
+    /// Waits until `more` additional records have been acknowledged.
     pub async fn progress(&self, more: usize) {
         let aim = self.acked() + more;
         let what = format!("publishers get {more} more records acknowledged");
@@ -121,7 +121,7 @@ impl Loaded {
         );
     }
 
-    /// Checks the rules against the log that all replicas hold.
+    /// Checks the history against `log`, the final log that all replicas hold.
     ///
     /// # Panics
     /// When a rule is broken. The message shows up to ten violations.

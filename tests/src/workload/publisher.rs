@@ -32,7 +32,7 @@ pub struct Plan {
     pub pause: Duration,
     /// The timeout of one request.
     pub timeout: Duration,
-    /// Seed of its choice of brokers.
+    /// The seed for its random choice of brokers.
     pub seed: u64,
 }
 
@@ -173,8 +173,8 @@ pub struct Request<'a> {
 impl Request<'_> {
     /// Sends the request to one broker and classifies the response.
     pub async fn send(&self, http: &Http, url: &str) -> Outcome<u64> {
-        // The broker gets a slightly shorter timeout, so that its more precise response still
-        // arrives.
+        // Give the broker a slightly shorter timeout than the client's, so that the broker's more
+        // specific timeout error arrives before the client gives up.
         let theirs = self
             .timeout
             .saturating_sub(Duration::from_millis(300))

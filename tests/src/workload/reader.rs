@@ -15,7 +15,8 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 200;
-/// The interval between two reads of the same replica, so that each read returns several records.
+/// The interval between two reads of the same replica. It lets several records accumulate for each
+/// read.
 const BETWEEN: Duration = Duration::from_millis(40);
 
 /// The replica that a reader reads from.

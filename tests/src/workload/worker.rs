@@ -1,5 +1,5 @@
 //! Work queue workers. They finish most records, fail some, and dead-letter some. Occasionally a
-//! worker never reports on the records that it holds.
+//! worker takes records and never reports a result for them.
 
 use super::admin::sort;
 use super::{Route, Stage, Stop, unanswered};
@@ -16,7 +16,8 @@ const WAIT_MAX: Duration = Duration::from_secs(6);
 const WAIT_MS: u64 = 200;
 /// The maximum number of records per take.
 const RECORDS_MAX: u32 = 50;
-/// Group settings that keep unreported and failed records from slowing down a run.
+/// Group settings with a short acknowledgement timeout and few attempts, so that abandoned and
+/// failed records do not slow down a run.
 const SETTINGS: &str = r#""ack_wait_ms": 2000, "max_attempts": 4, "ordered": false"#;
 
 /// The configuration of one worker.

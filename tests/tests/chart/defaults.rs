@@ -31,7 +31,8 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
     for path in paths {
         let null = ["--set-json", &format!("{path}=null")];
         if path == "auth" {
-            // The default needs a cluster.
+            // By default the chart looks up its Secret in a live cluster. There is none here, so
+            // rendering fails.
             assert!(refused(&null).contains("auth.existingSecret is empty"));
         } else {
             assert!(render(&null) == expected, "{path}");
@@ -75,7 +76,8 @@ fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
             "kafka.enabled=true,kafka.outside.enabled=true",
             "ingress.enabled=true,ingress.hosts={a.example}",
         ] {
-            // This is the only default that has changed.
+            // Set the grace period explicitly, because it is the only default that differs between
+            // the old charts and this one.
             let args = [
                 "--set",
                 settings,

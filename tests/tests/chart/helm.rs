@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 /// The namespace that these tests install the chart in.
 pub(crate) const NAMESPACE: &str = "pubsub";
-/// The Kubernetes version to render for. A helm that was built from its Go module defaults to a
-/// very old one.
+/// The Kubernetes version to render for. It is set explicitly because a `helm` binary that was
+/// built from the Go module defaults to a very old version.
 pub(crate) const KUBERNETES: &str = "1.34.0";
 
 /// Returns the project's directory.
@@ -18,7 +18,8 @@ pub(crate) fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Returns the path of a program in the cache that all checkouts share, or else on the `PATH`.
+/// Returns the path of a program. It is looked up first in the cache that all checkouts share, and
+/// then on the `PATH`.
 fn program(name: &str) -> PathBuf {
     let cache = std::env::var_os("PUBSUB_K8S_CACHE")
         .map(PathBuf::from)
@@ -73,8 +74,8 @@ pub(crate) fn render(args: &[&str]) -> String {
     render_chart("charts/pubsub", args)
 }
 
-/// Returns what the chart renders with other defaults, which is how `helm upgrade --reuse-values`
-/// works.
+/// Renders the chart with `defaults` in place of its `values.yaml`. This simulates
+/// `helm upgrade --reuse-values`.
 pub(crate) fn render_reusing(defaults: &str, args: &[&str]) -> String {
     let copy = copy();
     let chart = copy.path().join("pubsub");

@@ -53,7 +53,7 @@ impl TestNamespace {
         }
     }
 
-    /// Stores the workloads of a release.
+    /// Applies the Deployments and StatefulSets of a release to the API server.
     async fn install(&self, release: &str, settings: &str) {
         let objects = self.upgrade(release, settings).unwrap();
         let workloads = objects
@@ -67,8 +67,8 @@ impl TestNamespace {
             .unwrap();
     }
 
-    /// Stores the Secrets of a release with a generated certificate, and returns the data of the
-    /// one that brokers mount.
+    /// Applies the Secrets of a release that has a generated certificate for `names`. Returns the
+    /// data of the Secret that brokers mount.
     async fn certificate(&self, names: &str) -> Value {
         let objects = self
             .upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}"))
@@ -88,8 +88,8 @@ impl TestNamespace {
     }
 }
 
-/// Returns whether a client that trusts the CA of one Secret accepts the certificate of another for
-/// a host.
+/// Returns whether a client that trusts the CA in the Secret `trusted` accepts the certificate in
+/// the Secret `served` for `host`.
 fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     for (data, name) in [(trusted, "ca.crt"), (served, "tls.crt")] {
@@ -127,7 +127,8 @@ async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
         "brokers do not get the CA's key"
     );
     let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
-    // The first two are substrings of a name that the certificate has.
+    // The first two names are substrings of a name in the existing certificate, and must not be
+    // mistaken for it.
     for name in ["b.example.com", "b.example", &long] {
         assert!(!accepts(&first, &first, name));
         let renewed = place.certificate(name).await;

@@ -241,8 +241,8 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
     found
 }
 
-/// Returns selectors that match no pod or pods of more than one component, and workloads that do
-/// not select their own pods.
+/// Returns a description of each faulty selector: one that matches no pod, one that matches pods of
+/// several components, or a workload's selector that does not match its own pods.
 pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     let mut misses = Vec::new();
     let labelled: Vec<_> = objects

@@ -66,7 +66,8 @@ pub(crate) fn differences() -> Vec<String> {
     // `global` belongs to Helm, and a parent chart uses `enabled` to switch this chart on or off.
     known.remove("global");
     known.remove("enabled");
-    // Fields inside lists have no default.
+    // Every known setting must have a default. Fields inside lists have none, but `listed` does not
+    // collect them.
     let in_lists = |path: &&String| !given.contains(*path);
     let missing = known
         .iter()

@@ -9,7 +9,8 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The timeout for conditions that are certain to become true. Only a failing test reaches it.
+/// The timeout when waiting for a condition that must eventually hold. Only a failing test waits
+/// this long.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The body of a request that has none.
 pub(crate) const NO_BODY: &Value = &Value::Null;
@@ -74,7 +75,8 @@ impl Caller {
             .await
     }
 
-    /// Sends a request that is safe to repeat, until the response is not a temporary error.
+    /// Sends a request, and retries it while the response is a temporary error. The request must be
+    /// safe to repeat.
     pub(crate) async fn send_content(
         &self,
         via: u32,
@@ -123,7 +125,7 @@ impl Caller {
         Ok(pages)
     }
 
-    /// Returns how many delayed publishes wait for a topic.
+    /// Returns the number of pending delayed publishes to a topic.
     pub(crate) async fn delayed(&self, topic: &str) -> Result<usize> {
         let pages = self.pages(1, "/export/delayed").await?;
         let all = |name| pages.iter().flat_map(move |page| items(&page[name]));

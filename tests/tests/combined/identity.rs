@@ -409,7 +409,8 @@ async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supp
             "{response}"
         );
     }
-    // Kafka clients retry after a closed connection, but not after a failed login.
+    // The broker must close the connection instead of failing the login, because Kafka clients
+    // retry only after a closed connection.
     assert!(
         oauthbearer(&mut alice.open_kafka().await?, &tokens[0])
             .await

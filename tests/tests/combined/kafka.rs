@@ -1,5 +1,5 @@
-//! One request of each Kafka API about one partition and one group, and the error code in its
-//! response.
+//! Sends a minimal request of any Kafka API, for one partition and one group, and extracts the
+//! error code from the response.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub(crate) const RETRIABLE: [i16; 9] = [3, 5, NOT_LEADER, 7, 14, 15, 16, 19, 20]
 pub(crate) const DENIED: [i16; 4] = [29, 30, 31, 53];
 const MEMBER: &str = "member";
 
-/// The fields of all requests; each API uses those that it has.
+/// The fields needed to build a request of any API. Each API uses only the fields that apply to it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
     pub(crate) topic: String,

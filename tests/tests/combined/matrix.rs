@@ -26,11 +26,11 @@ use std::fmt;
 use world::{Fixture, Role, SECRET_VALUE, World};
 
 const ROWS_AT_ONCE: usize = 4;
-/// At this broker, which forwards everything, the principals are OIDC users. At the others they are
-/// service accounts.
+/// The role of the broker at which the principals are tested as OIDC users. This broker forwards
+/// every request. At the other brokers, the principals are service accounts.
 const USERS_AT: Role = Role::Neither;
-/// UNKNOWN_MEMBER_ID and REBALANCE_IN_PROGRESS: the member has to join again, which checks the
-/// topic's grant.
+/// `UNKNOWN_MEMBER_ID` and `REBALANCE_IN_PROGRESS`. Both make the member rejoin its group, and the
+/// join checks the member's grant for the topic.
 const REJOIN: [i16; 2] = [25, 27];
 
 /// The result of a request.
@@ -132,7 +132,8 @@ async fn check_rows(rows: &[Row]) {
     assert_all(checks.buffer_unordered(ROWS_AT_ONCE).collect().await);
 }
 
-/// Reports all failed cells together, since their pattern usually points to the cause.
+/// Asserts that every cell of the matrix passed. All failures are reported together, because their
+/// pattern usually points to the cause.
 #[track_caller]
 fn assert_all(results: Vec<Result<()>>) {
     let failures: Vec<_> = results

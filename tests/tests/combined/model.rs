@@ -94,7 +94,8 @@ async fn fresh_seeds() {
     let end = Instant::now()
         + Duration::from_millis(milliseconds(&duration).expect("DURATION such as 20m"));
     while Instant::now() < end {
-        // Sequences leave their topics behind, so a new cluster keeps the later ones quick.
+        // Sequences do not delete their topics, so start a new cluster regularly to keep later
+        // sequences fast.
         let caller = start().await;
         for _ in (0..25).take_while(|_| Instant::now() < end) {
             check(&caller, rand::random::<u32>().into()).await;
@@ -115,8 +116,8 @@ async fn start() -> Caller {
     ))
 }
 
-/// Runs the sequence of a seed, and returns the combinations that it reached; `None` if it ended
-/// [`Undecided`].
+/// Runs the sequence of a seed, and returns the feature combinations that it reached. Returns
+/// `None` if the run ended with [`Undecided`].
 async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
     let (mut operations, began) = (sequence(seed), Instant::now());
     match Run::all(caller, &operations).await {
@@ -144,7 +145,8 @@ async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
     }
 }
 
-/// Removes ever shorter parts of a failing sequence, as long as it keeps failing.
+/// Shrinks a failing sequence. It tries to remove chunks of decreasing length, and keeps each
+/// removal after which the sequence still fails.
 async fn shrink(
     caller: &Caller,
     mut operations: Vec<Operation>,

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 struct State {
     exists: bool,
     mark: Option<u64>,
-    /// Brokers that were added or removed.
+    /// For each broker whose replica was changed: `true` if the replica was added, `false` if it
+    /// was removed.
     replicas: BTreeMap<u32, bool>,
 }
 
@@ -58,7 +59,8 @@ impl State {
     }
 }
 
-/// Returns a violation for each topic whose final state its changes cannot produce.
+/// Returns a violation for each topic whose final state cannot be explained by the changes to that
+/// topic.
 pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let mut of_topic: BTreeMap<&str, Vec<&AdminChange>> = BTreeMap::new();
     for change in &history.changes {
@@ -143,8 +145,9 @@ fn possible(changes: &[&AdminChange]) -> BTreeSet<State> {
             Outcome::Refused(_) => {}
             Outcome::Unknown(_) => pending.push(&change.change),
         }
-        // Each pending change may take effect now, later or never, so keep the states both with and
-        // without it. A real change takes effect at most once, and these states cover that.
+        // A change with an unknown outcome may take effect now, later or never, so keep the states
+        // both with and without it. This also admits states in which the change was applied more
+        // than once, although a real change is applied at most once.
         for late in &pending {
             let done: Vec<State> = states.iter().map(|state| state.with(late)).collect();
             states.extend(done);

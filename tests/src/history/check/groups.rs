@@ -68,7 +68,8 @@ fn gather(history: &History) -> BTreeMap<Key<'_>, Partition<'_>> {
     partitions
 }
 
-/// Reports only the first finding and a count, because one violation is observed many times.
+/// Reports the first finding and the number of further findings, because the same violation is
+/// observed many times.
 fn first_of(found: Vec<String>, rule: Rule, say: &mut impl FnMut(Rule, String)) {
     if let Some((first, more)) = found.split_first() {
         say(rule, format!("{first}, and {} more like it", more.len()));
@@ -126,8 +127,8 @@ impl Partition<'_> {
     }
 
     /// Checks that no observed offset and no accepted commit is below an earlier acknowledged
-    /// commit. The exception is a commit with an unknown outcome, which may have arrived late and
-    /// lowered the offset.
+    /// commit. A lower offset is allowed if a commit with an unknown outcome may have arrived late
+    /// and lowered it.
     fn kept(&self, say: &mut impl FnMut(Rule, String)) {
         let highest = Highest::of(&self.commits);
         let set_back = |to: i64, until: Ms| {
@@ -137,8 +138,8 @@ impl Partition<'_> {
                     && commit.span.began <= until
             })
         };
-        // Returns the offset that was acknowledged before an operation began, if the operation
-        // shows a lower one.
+        // Detects an operation whose `offset` is below a commit that was acknowledged before the
+        // operation began, and returns the offset of that commit.
         let fell_behind = |offset: i64, span: Span| {
             let before = highest
                 .before(span.began)
@@ -167,7 +168,8 @@ impl Partition<'_> {
         first_of(allowed.collect(), Rule::PositionIsKept, say);
     }
 
-    /// Checks that a drained group has committed every record and has received every record.
+    /// Checks that a drained group's committed offset is within the log, and that every record up
+    /// to that offset was delivered to a member.
     fn complete(&self, log_end: u64, position: i64, say: &mut impl FnMut(Rule, String)) {
         let next = u64::try_from(position + 1).unwrap_or_default();
         if next > log_end {

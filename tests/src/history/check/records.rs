@@ -10,7 +10,7 @@ struct Partition<'a> {
     place: &'a Place,
     deletions: &'a Deletions<'a>,
     log: &'a [Stored],
-    /// Offset of each value.
+    /// The offset of each record value in the log.
     offsets: BTreeMap<&'a str, u64>,
     publishes: Vec<&'a Publish>,
     broken: Vec<Violation>,
@@ -182,7 +182,8 @@ impl<'a> Partition<'a> {
                 self.say(Rule::PublisherOrder, what);
             }
         }
-        // Sequence numbers order the stored records, whichever response the publisher got.
+        // Records with sequence numbers must be stored in sequence order, regardless of the
+        // responses that the publisher got.
         let mut stored: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for publish in self.publishes.clone() {
             let (Some(sequence), Some(offset)) = (

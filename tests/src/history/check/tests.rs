@@ -70,8 +70,8 @@ fn read(reader: &str, from: u64, values: &[&str]) -> Read {
     }
 }
 
-/// A valid history of the log `a e c x y`. Publisher 0 sent a, b (outcome unknown) and c. Publisher
-/// 1 sent d (rejected), e, and the batch x y.
+/// A valid history whose final log is `a e c x y`. Publisher 0 sent `a`, `b` (outcome unknown) and
+/// `c`. Publisher 1 sent `d` (rejected), `e`, and the batch `x y`.
 fn history() -> History {
     History {
         publishes: vec![

@@ -1,5 +1,5 @@
-//! Rules for work queues: every record is eventually settled, and a finished record is not
-//! redelivered.
+//! Rules for work queues: every record is eventually finished or dead-lettered, and a finished
+//! record is not redelivered.
 
 use super::{Rule, Violation};
 use crate::history::{Ending, Handling, History, Ms, Outcome, Place, Saying};

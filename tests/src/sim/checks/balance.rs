@@ -42,8 +42,8 @@ pub(super) fn check(before: &Image, image: &Image) -> Checked {
         let Some(planned) = old.placement.planned() else {
             continue;
         };
-        // A drain or an admin request may start the same move, but clears the plan in a different
-        // way.
+        // A drain or an admin request may start the same move as the rebalance plan. Such a move is
+        // recognized by the different way in which it clears the plan.
         let is_planned =
             image.balancing == before.balancing && entry.placement == Default::default();
         if is_planned

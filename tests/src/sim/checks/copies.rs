@@ -42,16 +42,17 @@ impl World {
                 else {
                     continue;
                 };
-                // A lost volume stays in the ISR until its replacement registers. `min_isr` exists
-                // to cover that case.
+                // A replica whose volume was lost stays in the ISR until the broker registers with
+                // a new volume. Skip such a replica, because `min_isr` exists to tolerate that
+                // loss.
                 let registered = node
                     .process
                     .as_ref()
                     .is_some_and(|process| process.run_id == broker.run_id);
                 let known = node.disk.hard.storage_id == broker.storage_id
                     && (registered || !node.old_copy);
-                // A replica that has lost writes stays in the ISR while it copies them again, but
-                // must not lead.
+                // A replica that has lost writes stays in the ISR while it replicates the missing
+                // records again, but it must not lead.
                 if known && !node.has_lost_writes {
                     self.logs
                         .in_sync(*member, broker.storage_id, partition, &node.disk)?;
@@ -61,8 +62,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the batches that a leader committed are on enough disks (R1). A replica counts
-    /// until the leader's image records its loss, because `min_isr` is meant to cover such losses.
+    /// Checks that the batches that a leader committed are on enough disks (R1). A lost replica
+    /// still counts as a copy until the leader's image records the loss, because `min_isr` exists
+    /// to tolerate such losses.
     pub(crate) fn check_copies(
         &self,
         leader: BrokerId,

@@ -111,7 +111,8 @@ impl GroupChecks {
     /// Checks an offset commit that was acknowledged to a member.
     ///
     /// # Errors
-    /// G2 if it is not committed, G1 if the member had lost the partition.
+    /// G2 if the offset is not committed to the log. G1 if the member no longer owned the
+    /// partition.
     pub fn acknowledged(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! R1 to R6 and T1: what is committed, who leads, what readers see and what is deleted.
+//! Checks the invariants R1 to R6 and T1, which cover committed records, leadership, reads and
+//! deletion.
 
 use super::{Checked, ensure};
 use crate::sim::clients::ticket_of;
@@ -17,7 +18,7 @@ struct Known {
     committed: Vec<Batch>,
     /// The broker and process that led each epoch.
     leaders: BTreeMap<LeaderEpoch, (BrokerId, u64)>,
-    /// The latest log start of a leader. Records below it may be deleted.
+    /// The most recent log start offset that a leader reported. Records below it may be deleted.
     start: Offset,
     /// The number of replicas that may be lost, because their broker's volume was lost.
     losses: u32,
@@ -77,7 +78,8 @@ impl LogChecks {
             .map_or(&[], |known| known.range(from, end))
     }
 
-    /// Returns the ticket of the publish that is committed at an offset.
+    /// Returns the ticket (the simulator's id of a publish) of the record that is committed at
+    /// `offset`.
     pub fn publish_at(&self, partition: TopicPartition, offset: Offset) -> Option<u64> {
         let batch = self
             .committed(partition, offset, offset + 1)
@@ -154,8 +156,8 @@ impl LogChecks {
         for partition in lost {
             let known = self.partitions.entry(partition).or_default();
             known.losses += 1;
-            // Record the exemption now, because `min_isr` may later rise above the current number
-            // of losses.
+            // Exempt the partition from the checks now, because `min_isr` may later rise above the
+            // current number of losses.
             known.excused |= floors
                 .get(&partition)
                 .is_some_and(|floor| known.losses >= *floor);
@@ -423,7 +425,8 @@ fn matches(known: &Known, log: &Log, from: Offset, end: Offset) -> Result<(), St
         return Ok(());
     }
     let (mut wanted, mut found) = (known.range(from, end), log.range(from, end));
-    // Retention may have cut the log inside the first batch's range; whole batches are compared.
+    // Batches are compared whole, and retention may have deleted the first expected batches from
+    // the log, so skip those.
     if wanted.len() > found.len() && log.log_start > 0 {
         wanted = &wanted[wanted.len() - found.len()..];
     } else if found.len() > wanted.len() {

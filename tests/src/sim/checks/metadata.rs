@@ -1,8 +1,9 @@
-//! E1, E2, M1, M2: promises and the chain of metadata images.
+//! Checks the invariants E1, E2, M1 and M2, which cover election promises and the chain of metadata
+//! images.
 //!
-//! An image is *settled* once a majority of its own voters has synced it under its own epoch. All
-//! its ancestors are then settled too. Settled images must form one chain, and no other image may
-//! ever be applied or acknowledged.
+//! An image is *settled* once a majority of the voters that it lists have synced it during the
+//! epoch in which it was proposed. All its ancestors are then settled too. Settled images must form
+//! one chain, and no other image may ever be applied or acknowledged.
 
 use super::{Broken, Checked, ensure};
 use pubsub_core::control::image::{Image, ImageHash};
@@ -35,7 +36,8 @@ pub struct MetadataChecks {
     deleted: BTreeMap<TopicId, At>,
     deletes_asked: BTreeSet<TopicName>,
     refused: BTreeSet<TopicId>,
-    /// Images that candidates learned from grants, by the candidate's process.
+    /// For each candidate's process, the images that it received with the votes (grants) of other
+    /// brokers.
     adoptable: BTreeMap<u64, BTreeMap<At, ImageHash>>,
 }
 
@@ -71,7 +73,8 @@ impl MetadataChecks {
         self.clusters.remove(&(broker, storage));
     }
 
-    /// Records an image that arrived in a grant. The candidate may build on it.
+    /// Records an image that a candidate received with a vote (a grant). The candidate may base its
+    /// next image on it.
     pub fn offered(&mut self, process: u64, image: &Arc<Image>) {
         self.adoptable
             .entry(process)
@@ -80,7 +83,8 @@ impl MetadataChecks {
     }
 
     /// Checks the state that a broker is about to sync against its previously synced state (E2),
-    /// and counts the acceptance (M1). Returns whether a newer image settled.
+    /// and records that the broker has accepted the image in that state (M1). Returns whether a
+    /// newer image became settled.
     ///
     /// # Errors
     /// E1, E2, M1 or M2.
@@ -277,8 +281,8 @@ impl MetadataChecks {
     }
 
     /// Checks that every leader is in the ISR, and that `min_isr` replicas are in sync as long as
-    /// no volume was lost (R1). Replicas added by a move may still be catching up, even if
-    /// `min_isr` was raised along with the replica count.
+    /// no volume was lost (R1). Replicas that a move is still adding are not required to be in
+    /// sync, even if `min_isr` was raised together with the replica count.
     fn check_partitions(image: &Image, volumes_lost: bool) -> Checked {
         for (partition, min_isr, entry) in super::logs::partitions(image) {
             ensure(
@@ -441,8 +445,8 @@ impl MetadataChecks {
         })
     }
 
-    /// Notes an acknowledged change of the topic called `name` and checks that it is committed
-    /// (M2).
+    /// Records an acknowledged change of the topic called `name`, and checks that the change is
+    /// committed (M2).
     ///
     /// # Errors
     /// M2.
@@ -451,7 +455,8 @@ impl MetadataChecks {
             .settled
             .get(&outcome.at.version)
             .filter(|image| image.at == outcome.at);
-        // Requests that wait for the same commit may undo each other.
+        // Several requests can be committed in the same image, so a deletion may already have
+        // undone this change.
         let undone = self.deletes_asked.contains(name);
         let shows = |image: &Arc<Image>| {
             let there = image.topics.contains_key(&outcome.topic);

@@ -12,7 +12,8 @@ use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::{Part, ProducerEpoch, TransactionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A transaction as its producer intends it. Its index is also the offset that it commits.
+/// A transaction as its producer planned it. The transaction's index also serves as the group
+/// offset that it commits.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// The index of its transactional id.
@@ -23,11 +24,14 @@ pub struct Transaction {
     pub values: Vec<u64>,
     /// The partition for which it commits an offset.
     pub offset_of: Option<u32>,
-    /// Whether its producer requested a commit (`true`) or an abort (`false`).
+    /// Whether its producer requested a commit (`true`) or an abort (`false`). `None` until the
+    /// producer requests either.
     pub asked: Option<bool>,
-    /// Whether the producer first made that request after a higher epoch had been issued.
+    /// Whether a higher producer epoch had already been issued when the producer first requested
+    /// the commit or abort.
     pub is_fenced: bool,
-    /// Whether it committed, and the first evidence of that.
+    /// Whether the transaction committed or aborted, and a description of the first evidence of
+    /// that outcome.
     pub result: Option<(bool, String)>,
 }
 
@@ -36,11 +40,12 @@ pub struct Transaction {
 pub struct TransactionChecks {
     /// The transactions, by index.
     pub all: Vec<Transaction>,
-    /// The transaction of each value.
+    /// For each batch value, the index of the transaction that wrote it.
     owners: BTreeMap<u64, usize>,
     /// The batches in the committed logs that await a marker, by partition and producer id.
     open: BTreeMap<(TopicPartition, u64), Vec<(Offset, u64)>>,
-    /// Whether the marker after a batch commits it.
+    /// For each batch that is followed by a marker, whether that marker is a commit. The key is the
+    /// batch's partition and offset.
     decided: BTreeMap<(TopicPartition, Offset), bool>,
     committed_values: BTreeSet<u64>,
     /// The newest marker of each producer id in each partition.
@@ -151,8 +156,8 @@ impl TransactionChecks {
         })
     }
 
-    /// Returns the newest transaction of an id that is known to have committed an offset, for each
-    /// partition.
+    /// Returns, for each partition, the index of the newest transaction that is known to have
+    /// committed an offset for it. Only transactions of the transactional id `name` are considered.
     pub fn offsets(&self, name: usize) -> BTreeMap<u32, usize> {
         let committed = self
             .all
@@ -164,7 +169,8 @@ impl TransactionChecks {
             .collect()
     }
 
-    /// Returns how many transactions are known to have committed, or to have aborted.
+    /// Returns how many transactions are known to have committed or, if `commits` is false, to have
+    /// aborted.
     pub fn count(&self, commits: bool) -> u64 {
         self.all
             .iter()
@@ -173,7 +179,8 @@ impl TransactionChecks {
             .sum()
     }
 
-    /// Checks, once no transaction is open, that all batches of each committed one are committed.
+    /// Checks that the committed logs contain all batches of every committed transaction. Call it
+    /// when no transaction is open.
     ///
     /// # Errors
     /// X2.

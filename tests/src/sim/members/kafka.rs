@@ -23,11 +23,12 @@ pub(super) struct Client {
     /// Whether it keeps reading while it joins.
     cooperative: bool,
     connected: Option<Process>,
-    /// Where and when it last joined.
+    /// The broker process through which the consumer last joined, and the time of that join.
     joined: Option<(Process, u64)>,
     generation: Option<i32>,
     must_join: bool,
-    /// Partitions that it still reads, and gives up before its next join.
+    /// The partitions that were revoked from the consumer. It keeps reading them, and releases them
+    /// before its next join.
     revoked: BTreeSet<TopicPartition>,
 }
 
@@ -39,7 +40,7 @@ struct Sent {
     at: u64,
     /// How long its calls to the coordinator are delayed, in milliseconds.
     delay_ms: u64,
-    /// The offsets that had been reported to any consumer before.
+    /// The committed offsets that had been reported to any consumer before this request was sent.
     told: BTreeMap<TopicPartition, i64>,
     /// The committed offsets in the coordinator's responses. They stand in for the client's
     /// `OffsetFetch`.
@@ -56,10 +57,10 @@ struct Asked {
     deadline: u64,
 }
 
-/// The Kafka side of all brokers.
+/// The state of the classic Kafka protocol on all brokers.
 #[derive(Debug, Default)]
 pub struct KafkaSide {
-    /// How many of every three new consumers are Kafka clients.
+    /// How many out of every three new consumers are Kafka clients.
     pub of_three: u64,
     machines: BTreeMap<Process, classic::Members>,
     sent: BTreeMap<Ticket, Sent>,
@@ -138,8 +139,8 @@ impl World {
         Some((id, self.nodes.get(&id)?.process.as_ref()?.serial))
     }
 
-    /// Returns the consumer's broker. It changes brokers when its own is gone, and sometimes
-    /// without a reason.
+    /// Returns the broker process that the consumer is connected to. The consumer switches to a
+    /// random broker when that process has exited, and occasionally at other times.
     fn kafka_connection(&mut self, which: usize) -> Option<Process> {
         let connected = self.members.list[which].client().connected;
         let mut connected =

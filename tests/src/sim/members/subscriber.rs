@@ -8,11 +8,12 @@ use pubsub_core::group::kafka::{Heartbeat, Operation, Outcome, Profile, Subscrip
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{Offset, TopicPartition};
 
-/// Longer than any run, so that only its session ends a membership.
+/// The rebalance timeout, in milliseconds. It is longer than any run, so that only the session
+/// timeout can expire a member.
 const REBALANCE_MS: u64 = 3_600_000;
 
 impl World {
-    /// Joins or sends a heartbeat, or with `leaves` leaves the group.
+    /// Joins the group or sends a heartbeat. If `leaves` is set, leaves the group instead.
     pub(super) fn subscriber_beats(&mut self, which: usize, leaves: bool) {
         let Some(image) = self.image() else { return };
         let count = |topic| {

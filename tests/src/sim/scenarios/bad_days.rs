@@ -10,8 +10,8 @@ use pubsub_core::ids::{TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 
-/// 13: a voter's volume is lost. Its new volume becomes a voter through an intermediate image that
-/// has neither, and elections keep working.
+/// A voter's volume is lost. The controller first commits an image in which neither the old nor the
+/// new volume is a voter, and then adds the new volume as a voter. Elections must keep working.
 pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -42,7 +42,7 @@ pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 39: a voter gets no CPU time for three seconds, while heartbeats wait in its inbox. It must not
+/// A voter gets no CPU time for three seconds, while heartbeats wait in its inbox. It must not
 /// start an election.
 pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
@@ -54,8 +54,8 @@ pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 41: the controller becomes unreachable. The two other voters must not keep reporting to each
-/// other that they have heard from it.
+/// The controller becomes unreachable. The two other voters must elect a new one, instead of
+/// repeatedly reporting to each other that they have recently heard from the old one.
 pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -77,8 +77,8 @@ pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 42: a leader's disk stalls. The followers are not the cause of their lag, and must stay in the
-/// ISR.
+/// A leader's disk stalls. The followers fall behind only because of the leader, so they must stay
+/// in the ISR.
 pub(super) fn slow_leader_disk_evicts_isr(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let before = isr(world, cast.partition);
@@ -94,8 +94,8 @@ pub(super) fn slow_leader_disk_evicts_isr(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 33: a follower is unreachable while its topic is deleted and recreated. Its old log must not
-/// become the new topic's log.
+/// A follower is unreachable while its topic is deleted and recreated. Its old log must not become
+/// the new topic's log.
 pub(super) fn delete_recreate_same_name(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let others: Vec<_> = world
@@ -145,8 +145,9 @@ pub(super) fn delete_recreate_same_name(world: &mut World) -> Flow {
     })
 }
 
-/// 29: a reader has read up to a leader's high watermark, which the next leader does not know yet.
-/// The reader waits at that offset.
+/// A reader has read up to a leader's high watermark, and then the leader fails. The next leader
+/// does not know that high watermark yet. The reader must wait at its offset instead of getting an
+/// out-of-range error.
 pub(super) fn consumer_out_of_range_after_failover(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let position = world.logs.committed_end(cast.partition);

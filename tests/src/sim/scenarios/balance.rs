@@ -81,7 +81,8 @@ fn finish_rebalance(world: &mut World) -> Flow {
     world.fail(Invariant::V1, "the rebalance did not end".to_owned())
 }
 
-/// Returns a partition of a topic that is on brokers 1 to 3 only, in a cluster that can rebalance.
+/// Creates a topic whose replicas are only on brokers 1 to 3, in a cluster that supports
+/// rebalancing. Returns one of its partitions.
 fn lopsided(world: &mut World) -> Flow<TopicPartition> {
     world.run_until(5_000, |world| world.unhealed().is_none())?;
     world.ids().into_iter().for_each(|id| {
@@ -117,8 +118,8 @@ fn forget(world: &mut World, broker: BrokerId) -> Flow {
     })
 }
 
-/// The cluster grows under faults, shrinks, and forgets two brokers. One returns with its old
-/// volume, one with a new one.
+/// The cluster grows under faults, shrinks, and forgets two brokers. Both then return, one with its
+/// old volume and the other possibly with a new one.
 pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     lopsided(world)?;
     start_rebalance(world)?;
@@ -149,7 +150,8 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
             image.is_drained(broker)
         })?;
     }
-    // The first broker is only isolated, and never learns that the cluster considered it stopped.
+    // Broker 4 keeps running in isolation, so it never learns that the cluster considered it
+    // stopped.
     world.network.isolate(EXTRA[0], world.ids());
     world.kill(EXTRA[1]);
     EXTRA
@@ -163,7 +165,7 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker dies after the plan was adopted.
+/// A broker dies after the controller has adopted the rebalance plan.
 pub(super) fn rebalance_with_a_broker_down(world: &mut World) -> Flow {
     lopsided(world)?;
     start_rebalance(world)?;

@@ -20,7 +20,8 @@ fn turns_away(world: &World, broker: BrokerId, partition: TopicPartition) -> boo
         .is_some_and(|(entry, detached)| detached.turns_away([entry]))
 }
 
-/// Commits a record, and checks that each broker either has it or rejects readers.
+/// Commits a record, and checks that each broker with a replica either has the record or rejects
+/// readers.
 pub(super) fn no_reader_is_stranded(world: &mut World, partition: TopicPartition) -> Flow {
     let offset = world.publish_acked(partition, 5_000)?;
     world.run_for(1_000)?;
@@ -40,7 +41,7 @@ pub(super) fn no_reader_is_stranded(world: &mut World, partition: TopicPartition
     Ok(())
 }
 
-/// Any one broker cannot send, cannot receive, or both.
+/// A random broker cannot send, cannot receive, or can do neither.
 pub(super) fn broker_is_cut_off(world: &mut World) -> Flow {
     let (cast, broker) = (cast(world)?, someone(world));
     let direction = world.rng.below(3);
@@ -102,8 +103,8 @@ fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Fl
     }
 }
 
-/// A broker reaches the whole ISR of a partition, but not the controller, which fences it. It
-/// learns that from its peer.
+/// A broker can reach the whole ISR of a partition, but not the controller. The controller fences
+/// the broker, which learns of the fencing from another replica.
 pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 1)?;
@@ -144,7 +145,7 @@ pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker that is being drained is a live member, however long that takes.
+/// A broker that is being drained remains a live member, however long the drain takes.
 pub(super) fn draining_broker_stays_in_contact(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.admin(

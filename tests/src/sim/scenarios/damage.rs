@@ -38,7 +38,7 @@ fn elect(world: &mut World, partition: TopicPartition, broker: BrokerId, unclean
     }
 }
 
-/// All brokers crash, and any one of them loses the end of its log.
+/// All brokers crash, and a random one loses the end of its log.
 pub(super) fn log_loses_its_end(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let damaged = someone(world);
@@ -54,7 +54,8 @@ fn two_in_sync(world: &mut World) -> Flow<Cast> {
     Ok(cast)
 }
 
-/// Starts all brokers except the former controller, and checks that the partition waits for it.
+/// Starts all brokers except the former controller, and checks that the partition stays without a
+/// leader while that broker is down.
 fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     world.start(cast.leader);
     world.start(cast.follower);
@@ -76,8 +77,8 @@ pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The other member of the ISR has lost its volume. The wait ends when an administrator forces an
-/// election, or when that member returns with an empty volume.
+/// A partition is waiting for an ISR member that has lost its volume. The wait ends when an
+/// administrator forces an election, or when that member returns with an empty volume.
 pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     kill_all(world);
@@ -92,8 +93,8 @@ pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower that a leader has verified since its restart can lead without any other replica, even
-/// in an idle partition.
+/// A follower restarts, and the leader verifies its log. The follower can then become the leader
+/// without any other replica, even if the partition is idle.
 pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     restart(world, cast.controller);
@@ -104,8 +105,9 @@ pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Two leaders in turn each write a record that is not replicated. The first leads again and
-/// commits its record. The second then loses both that record and the truncation of its own.
+/// Brokers A and B lead in turn, and each writes a record that is not replicated. A leads again and
+/// commits its record, so B truncates its own record and stores A's. B then loses both of these
+/// writes, which brings its own record back.
 pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
     let Cast {
         partition,
@@ -164,8 +166,8 @@ pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A replication storm with slow disks, in which one broker loses its newest writes once, alone or
-/// as all brokers crash.
+/// A replication storm with slow disks. At one point a broker loses its newest writes, either in a
+/// crash of only that broker or in a crash of all brokers.
 pub(super) fn damage_storm(world: &mut World) -> Flow {
     begin(world)?;
     world.start_clients((5, 25));

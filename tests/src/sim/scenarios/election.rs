@@ -9,7 +9,8 @@ use pubsub_core::ids::{BrokerId, ControllerEpoch};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::wire::internal::Message;
 
-/// Waits for a controller other than `not`; fails V1 after 10 s.
+/// Waits for a controller other than `not`. Reports a violation of V1 if there is none after 10
+/// seconds.
 pub(super) fn controller_but(world: &mut World, not: Option<BrokerId>) -> Flow<BrokerId> {
     let found = world.run_until(10_000, |world| {
         world.controller().is_some_and(|id| Some(id) != not)
@@ -59,7 +60,8 @@ pub(super) fn split_brain_classic_bully(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// COORDINATOR and HEARTBEAT of an old controller arrive after another one won.
+/// An old controller's COORDINATOR and HEARTBEAT messages arrive after another broker has won the
+/// election.
 pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(500)?;
@@ -179,8 +181,8 @@ pub(super) fn winner_keeps_own_stale_image(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker that wins terms but commits nothing builds a long chain of images. A shorter chain is
-/// committed in a later epoch.
+/// A broker wins several elections but commits nothing, and so builds a long chain of uncommitted
+/// images. A shorter chain is committed in a later epoch.
 pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -320,8 +322,8 @@ pub(super) fn sigstop_coordinator_wakes(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter promises an epoch, loses its volume and restarts empty. Another candidate then asks it
-/// for the same epoch.
+/// A voter promises an epoch to a candidate, loses its volume and restarts empty. Another candidate
+/// then requests its vote for the same epoch.
 pub(super) fn amnesiac_voter(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -380,8 +382,8 @@ pub(super) fn two_amnesiacs_found_a_cluster(world: &mut World) -> Flow {
     })
 }
 
-/// The only founder comes back with an empty volume, while the other brokers are down and then
-/// while they run.
+/// The only founding voter restarts with an empty volume. The other brokers are down at first, and
+/// start later.
 pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     let founder = BrokerId(1);
     controller_but(world, None)?;

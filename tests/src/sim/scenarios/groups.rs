@@ -35,8 +35,8 @@ fn acts_until(world: &mut World, which: usize, what: &str, done: impl Fn(&World)
     })
 }
 
-/// 30: a consumer is paused with a commit in flight. The commit arrives after its partition has
-/// moved to another owner.
+/// A consumer is paused with a commit in flight. The commit arrives after the partition has moved
+/// to another owner.
 pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     let partition = one_reads(world)?;
     let Some((ticket, late)) = world.commit_of(0) else {
@@ -67,7 +67,7 @@ pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 31: the coordinator fails, and its successor has received no heartbeats yet. That must not
+/// The coordinator fails, and its successor has received no heartbeats yet. The successor must not
 /// expire any session or reassign any partition.
 pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
     let partition = one_reads(world)?;

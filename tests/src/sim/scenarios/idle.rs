@@ -1,4 +1,5 @@
-//! Partitions without publishes, too many for the keep-alives to reach each of them in time.
+//! Idle partitions. There are so many that a leader's keep-alives cannot cover every partition in
+//! time.
 
 use super::replication::cast;
 use crate::sim::world::{Flow, Happening, World};
@@ -40,7 +41,7 @@ pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
         },
     )?;
 
-    // By the time the old leader returns, its last responses are too old to let it rejoin the ISR.
+    // Wait until the old leader's last replication responses are too old to let it rejoin the ISR.
     world.run_for(3_000)?;
     world.network.heal();
     within(world, 4_000, "it rejoins every ISR", |world| {

@@ -11,12 +11,13 @@ use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 
-/// The cluster serves again within this time.
+/// The time within which the cluster must serve requests again after a fault, in milliseconds.
 const RECOVERY_MS: u64 = 15_000;
-/// Far longer than a commit on healthy disks, and shorter than one sync of a slow disk.
+/// The latency limit for a fast publish, in milliseconds. It is far longer than a commit on healthy
+/// disks, and shorter than one sync of a slow disk.
 const FAST_MS: u64 = 150;
 
-/// Publishes twice a second, and calls `each` as often.
+/// Publishes twice a second for `ms` milliseconds, and calls `each` after every publish.
 fn run_under_load(
     world: &mut World,
     partition: TopicPartition,
@@ -33,7 +34,8 @@ fn run_under_load(
     Ok(())
 }
 
-/// Checks that publishes are fast, and stay so past the time at which leadership would return.
+/// Checks that publishes are fast. The check lasts long enough to detect leadership moving back to
+/// the faulty broker.
 fn stays_fast(world: &mut World, partition: TopicPartition) -> Flow {
     for _ in 0..20 {
         world.publish_acked(partition, FAST_MS)?;
@@ -60,7 +62,8 @@ fn link(one: BrokerId, other: BrokerId) -> Fault {
     }
 }
 
-/// A leader's syncs never complete. In half of the runs it is also the controller.
+/// A leader's disk syncs never complete. In half of the runs, the affected broker is also the
+/// controller.
 pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let broker = if world.rng.chance(500) {
@@ -95,8 +98,8 @@ pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Any one broker's syncs take half a second. It is in sync again as soon as the partition needs
-/// it.
+/// A random broker's syncs take half a second, and publishes must stay fast. When another broker
+/// dies, the slow broker must rejoin the ISR, because the partition now needs it.
 pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
     let (cast, broker) = (cast(world)?, someone(world));
     world.slow_syncs(broker, 500);
@@ -117,7 +120,8 @@ pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// All syncs become slow. Nothing moves, and a controller that dies is replaced once.
+/// The syncs of all brokers become slow. The cluster must not move any leader or replica. If the
+/// controller then dies, it must be replaced only once.
 pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let (before, sync_ms) = (
@@ -158,7 +162,7 @@ pub(super) fn all_links_are_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A new cluster starts on links whose latency exceeds a founder's initial timeout.
+/// A new cluster starts on links whose latency exceeds the initial timeout of the founding voters.
 pub(super) fn new_cluster_on_slow_links(world: &mut World) -> Flow {
     world.network.delay = (280, 320);
     starts_serving(world)
@@ -249,7 +253,7 @@ pub(super) fn one_link_is_cut(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Any one broker runs for only a fifth of each second.
+/// A random broker runs for only a fifth of each second.
 pub(super) fn one_broker_is_starved(world: &mut World) -> Flow {
     let (cast, broker) = (cast(world)?, someone(world));
     for second in 0..30 {
@@ -270,7 +274,8 @@ pub(super) fn one_broker_is_starved(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader has no file descriptors for new clients. Another broker leads, and it stays in sync.
+/// A leader has no file descriptors left for new clients. Leadership must move to another broker,
+/// and the former leader must stay in the ISR.
 pub(super) fn leader_is_at_its_connection_limit(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let process = world

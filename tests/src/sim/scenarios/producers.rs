@@ -6,8 +6,8 @@ use crate::sim::world::{Flow, World};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::AppendError;
 
-/// 32: a leader fails, and the response for a committed batch is lost. The producer resends the
-/// batch to the next leader.
+/// A leader fails, and the response for a committed batch is lost. The producer resends the batch
+/// to the next leader.
 pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let before = world.logs.committed_end(cast.partition);
@@ -30,9 +30,10 @@ pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader that is unaware of its replacement lacks the records that its successor accepted. It
-/// must not report a record as not stored just because its own log lacks the preceding one. The
-/// producer would then reuse the sequence for another record.
+/// A leader does not know that it has been replaced, and lacks the records that its successor
+/// accepted. It sees a gap in a producer's sequence numbers, but must not report the producer's
+/// record as definitely not stored. Otherwise the producer would reuse the sequence number for
+/// another record.
 pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let settled = |world: &mut World| !world.has_under_way(0, cast.partition);

@@ -8,11 +8,12 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 use pubsub_core::repair::{Coverage, fitted, may_replace_volume};
 
-/// Logs differ only near their ends.
+/// How many of the newest batches are repaired. Older batches are skipped, because logs differ only
+/// near their ends.
 const NEWEST_BATCHES: usize = 20;
 
 /// Repairs a broker's newest batches from each other replica, as if they were corrupt. Checks that
-/// none changes, and returns how many copies were accepted.
+/// no repair changes a batch, and returns how many copies from other replicas were accepted.
 pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize> {
     let mut repairs = Vec::new();
     for source in world.ids().into_iter().filter(|id| *id != broker) {
@@ -39,7 +40,8 @@ pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize>
     Ok(repairs.len())
 }
 
-/// A replaced leader holds other records at the offsets that its successor repairs.
+/// A new leader repairs some of its records, while the replaced leader holds different records at
+/// the same offsets.
 pub(super) fn repair_meets_a_diverged_replica(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world
@@ -56,14 +58,14 @@ pub(super) fn repair_meets_a_diverged_replica(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Stops a broker as a corrupt catalog does, and waits until it is fenced.
+/// Simulates a corrupt catalog by stopping the broker, and waits until the broker is fenced.
 fn find_corrupt_catalog(world: &mut World, broker: BrokerId) -> Flow {
     world.kill(broker);
     world.run_for(5_000)
 }
 
-/// Queries the other brokers for their coverage, and replaces the corrupt volume if their responses
-/// permit it. Returns whether they did.
+/// Queries the other brokers about which of the corrupt broker's data they hold, and replaces the
+/// corrupt volume if their responses permit it. Returns whether the volume was replaced.
 fn try_to_replace_volume(world: &mut World, corrupt: BrokerId) -> bool {
     let coverage = |id| {
         world
@@ -83,7 +85,8 @@ fn try_to_replace_volume(world: &mut World, corrupt: BrokerId) -> bool {
     is_permitted
 }
 
-/// Any one broker's catalog is corrupt. It rejoins by itself.
+/// A random broker's catalog is corrupt. The broker must rejoin the cluster without an
+/// administrator's help.
 pub(super) fn corrupt_volume_is_replaced(world: &mut World) -> Flow {
     cast(world)?;
     let broker = someone(world);
@@ -117,7 +120,8 @@ pub(super) fn corrupt_volume_has_the_only_replica(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A second voter loses its volume, which the controller has not noticed yet.
+/// One voter's catalog is corrupt, and a second voter loses its volume. The controller has not
+/// noticed that loss yet. Discarding the corrupt volume too would leave no majority of voters.
 pub(super) fn corrupt_volume_has_a_needed_vote(world: &mut World) -> Flow {
     let cast = cast(world)?;
     find_corrupt_catalog(world, cast.leader)?;

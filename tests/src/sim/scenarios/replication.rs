@@ -282,8 +282,8 @@ pub(super) fn fast_leader_change_divergence(world: &mut World) -> Flow {
     diverge(world, count, count)
 }
 
-/// A former leader returns with unreplicated records. Its log matches the new leader's up to those
-/// records.
+/// A former leader returns with unreplicated records at the end of its log. Before those records,
+/// its log matches the new leader's.
 pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
@@ -323,7 +323,8 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
             Verdict::Pass
         }
     });
-    // The partitions of a link take turns.
+    // Keep-alives cover the partitions of a link in rotation, so the one for this partition may
+    // take a while.
     world.run_until(15_000, |world| !world.network.held().is_empty())?;
     publish_some(world, new, cast.partition, Acks::All, 1)?;
     world.network.rule(move |packet| {
@@ -338,7 +339,7 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A former leader comes back with more unconfirmed records than the new one has.
+/// A former leader returns with more unreplicated records than the new leader has written.
 pub(super) fn unconfirmed_suffix_is_truncated(world: &mut World) -> Flow {
     let (on_old, on_new) = (world.rng.between((3, 6)), world.rng.between((1, 3)));
     diverge(world, on_old, on_new)
@@ -425,8 +426,8 @@ pub(super) fn join_request_outlives_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The last messages of a dead process arrive after its successor was admitted, and while the
-/// successor is down too. They must not be mistaken for a volume rollback.
+/// The last messages of a dead process arrive after the broker's next process has registered, and
+/// after that process has died too. The controller must not mistake them for a volume rollback.
 pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let id = cast.follower;

@@ -47,8 +47,8 @@ fn under(world: &mut World, fault: fn(&mut World, bool)) -> Flow {
     world.heal_and_converge()
 }
 
-/// No broker fails, so there are many transactions for late requests and replaced producers to
-/// disturb.
+/// Runs without broker failures, so that many transactions complete. This gives late requests and
+/// replaced producers many chances to interfere.
 pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     begin(world)?;
     world.run_for(12_000)?;

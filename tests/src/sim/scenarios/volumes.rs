@@ -22,9 +22,10 @@ fn whole(world: &mut World) -> Flow {
     })
 }
 
-/// A founder wins the promises of all other voters, and loses its volume before its first image
-/// arrives. On the empty volume it receives only stale messages, so it runs again for the same
-/// epoch. The earlier promises must not count for the new volume.
+/// A founding voter wins the promises of all other voters, and loses its volume before its first
+/// image reaches them. After restarting on an empty volume it receives only stale messages, so it
+/// runs for the same epoch again. The promises that were made to its old volume must not help it
+/// win.
 pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     let proposer = |world: &World| {
         let mut held = world.network.held().iter();
@@ -71,8 +72,8 @@ pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 14: a follower's volume is replaced by an older snapshot, which lacks the records acknowledged
-/// since.
+/// A follower's volume is replaced by an older snapshot, which lacks the records that were
+/// acknowledged after the snapshot was taken.
 pub(super) fn pv_rollback(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.copy_volume(cast.follower);
@@ -120,8 +121,8 @@ pub(super) fn pv_rollback(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 14: a voter promises an epoch, its volume is rolled back to before the promise, and another
-/// candidate asks for the same epoch.
+/// A voter promises an epoch, and its volume is rolled back to before the promise. Another
+/// candidate then requests its vote for the same epoch.
 pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -132,7 +133,8 @@ pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     asked_again_without_memory(world, World::roll_volume_back)
 }
 
-/// 38: voters whose promise file is full are asked for their vote, again and again.
+/// Candidates repeatedly request votes from voters that cannot write their promise file because the
+/// disk is full.
 pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -153,7 +155,7 @@ pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 36: a broker's address leads to another broker.
+/// A broker's address is reused by another broker, so its messages reach the wrong receiver.
 pub(super) fn pod_new_ip_old_ip_reused(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for (one, other) in [(cast.follower, cast.leader), (cast.leader, cast.follower)] {
@@ -170,8 +172,8 @@ pub(super) fn pod_new_ip_old_ip_reused(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 40: all brokers support a newer feature level, and the cluster raises its level when that is
-/// needed. Then one broker restarts with the older release.
+/// All brokers support a newer feature level, and the cluster raises its level when a feature needs
+/// it. Then one broker restarts with the older release.
 pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for id in world.ids() {
@@ -210,8 +212,8 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 43: before a wiped broker has registered, it receives requests that were meant for its
-/// predecessor.
+/// A broker restarts with an empty volume. Before it has registered, it receives requests that were
+/// meant for its previous process.
 pub(super) fn process_without_registration(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let victim = cast.follower;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 /// The maximum delay of a request, in milliseconds. It is long enough for several later
-/// transactions.
+/// transactions to run before the request arrives.
 pub(super) const LATE_MS: u64 = 2_000;
 /// The pause between attempts to write a marker, in milliseconds.
 const MARKER_RETRY_MS: u64 = 200;
@@ -29,7 +29,7 @@ pub(super) enum Purpose {
         life: u64,
         step: u64,
     },
-    /// The check that precedes a write of transaction `index`.
+    /// The verification with the coordinator that precedes a write of transaction `index`.
     Verified {
         life: u64,
         step: u64,
@@ -58,8 +58,8 @@ pub(super) enum Participant {
     Group(GroupId),
 }
 
-/// Writes the markers of one transaction. It lives as long as its process, even after another
-/// broker has taken over.
+/// A task that writes the markers of one transaction. It runs as long as its process does, even
+/// after another broker has become the coordinator.
 #[derive(Debug)]
 pub(super) struct Writer {
     broker: BrokerId,
@@ -74,7 +74,8 @@ pub(super) struct Writer {
 #[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 pub(crate) enum Message {
     Request(Ticket, GroupRequest),
-    /// A batch, and the transaction that it was verified for or that it ends.
+    /// A batch to append, and the number of its transaction. For records, this is the number that
+    /// the coordinator verified. For a marker, it is the transaction that the marker ends.
     Append(Ticket, TopicPartition, Batch, Option<TransactionNumber>),
     WriteMarkers(u64),
 }
@@ -169,8 +170,9 @@ impl World {
                     };
                     return self.replicas_input(id, input);
                 }
-                // Only a transaction's marker protects against its late requests, so requests are
-                // dropped once retention has deleted the marker.
+                // A partition can reject a transaction's late requests only while it has the
+                // transaction's marker. Retention has deleted that marker, so the simulator drops
+                // the request, and treats a repeated marker as written.
                 if batch.is_marker() {
                     self.transactor_appended(ticket, None);
                 }

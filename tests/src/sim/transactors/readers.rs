@@ -58,7 +58,8 @@ impl World {
         );
     }
 
-    /// An offset that is not pending must be that of the newest committed transaction.
+    /// Checks the result of reading a group's offsets. An offset that is not pending must be the
+    /// one that the newest committed transaction wrote.
     pub(super) fn offsets_read(
         &mut self,
         name: usize,

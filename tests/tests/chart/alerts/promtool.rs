@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::{Command, Stdio};
 
-/// Samples by series.
+/// Maps the name of each time series to its samples.
 type Series = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
@@ -23,7 +23,8 @@ struct Cases {
 struct Fault {
     series: Series,
     minute: u32,
-    /// Labels by alert, besides those that the rule sets.
+    /// The alerts that must fire, each with its expected labels. Labels that the alerting rule
+    /// itself sets are omitted.
     fires: BTreeMap<String, BTreeMap<String, String>>,
 }
 
@@ -58,7 +59,8 @@ fn test(name: &str, input: &[Value], expectations: &[Value]) -> Value {
     json!({"name": name, "interval": "1m", "input_series": input, "promql_expr_test": expectations})
 }
 
-/// Expects that no alert that matches has been active up to that minute.
+/// Returns a test case that expects no alert matching `matchers` to have been active up to
+/// `minute`.
 fn never(matchers: &str, minute: u32) -> Value {
     let expression = format!("count_over_time(ALERTS{{{matchers}}}[2h])");
     json!({"expr": expression, "eval_time": format!("{minute}m"), "exp_samples": []})
@@ -173,7 +175,8 @@ fn every_alert_has_a_case_with_the_labels_that_its_annotations_use() {
         fired.keys().map(String::as_str).collect(),
         "each alert needs a fault in cases.yaml"
     );
-    // Otherwise an alert that is only enabled by a chart value would escape this test.
+    // Check that every alert in the template was rendered. Otherwise an alert that must be enabled
+    // by a chart value would escape this test.
     let template = root().join("charts/pubsub/templates/monitoring/prometheusrule.yaml");
     assert_eq!(
         fs::read_to_string(template)

@@ -24,7 +24,8 @@ async fn fail_job(worker: &Caller, via: u32, topic: &str, fixture: &Fixture) -> 
     worker.call(via, "POST /ack", &ack).await.map(drop)
 }
 
-/// Waits until a dead letter is written or has been refused, and returns the queue's description.
+/// Waits until the broker has written a failed job's dead letter or has refused to write it.
+/// Returns the queue's description.
 async fn settled(world: &World, topic: &str, fixture: &Fixture) -> Result<Value> {
     until("the dead letter is written or refused", async || {
         let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
@@ -49,7 +50,8 @@ async fn log_end(world: &World, topic: &str) -> Result<Value> {
         .take())
 }
 
-/// Checks that a failed job stays open, and that the reason names the dead-letter topic.
+/// Checks that a failed job is still waiting to be dead-lettered, and that the reported error names
+/// the dead-letter topic.
 fn ensure_open(work: &Value, destination: &str) -> Result<()> {
     let reason = work["dead_letter_error"].as_str().unwrap_or_default();
     ensure!(work["dying"] == 1 && reason.contains(destination), "{work}");
@@ -112,7 +114,8 @@ async fn reading_a_topic_never_creates_the_dead_letter_topic_of_its_dead_letter_
                 let take = json!({"topic": fixture.fill(topic), "group_id": fixture.group, "timeout_ms": 0});
                 reader.send(via, "POST /take", &take).await?;
             }
-            // This creates `{topic}.dead`, where the dead letter then fails again.
+            // Failing the job creates `{topic}.dead`. The loop then fails the dead letter in that
+            // topic too.
             world.publish(&fixture.fill("{topic}")).await?;
             for topic in [fixture.fill("{topic}"), letters.clone()] {
                 fail_job(&reader, via, &topic, &fixture).await?;
@@ -178,8 +181,8 @@ async fn dead_letters_overwrite_keys_of_a_compacted_topic_only_with_a_publish_gr
             fixture.fill("PATCH /groups/{group}"),
             json!({"topic": topic, "dead_letter_topic": letters}),
         );
-        // Configuring the topic without the grant may be rejected or accepted, but must not give
-        // access to it.
+        // The worker has no grant for the dead-letter topic. The broker may reject or accept this
+        // setting, but must not write to that topic for the worker.
         worker.send(via, &configure, &settings).await?;
         fail_job(&worker, via, topic, &fixture).await?;
         ensure_open(&settled(world, topic, &fixture).await?, &letters)?;

@@ -14,7 +14,7 @@ pub(super) const PUBLISH: Permissions = 1;
 pub(super) const READ: Permissions = 2;
 pub(super) const MANAGE: Permissions = 4;
 pub(super) const MONITOR: Permissions = 8;
-/// Includes the `monitor` permission implicitly, through `read`.
+/// All permissions. `monitor` is not listed, because `read` implies it.
 pub(super) const ALL: Permissions = PUBLISH | READ | MANAGE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub(super) enum Principal {
     },
     /// Has every permission on other topics and groups.
     OtherTeam,
-    /// Had every permission on the fixtures.
+    /// Had every permission on the fixtures, but the grants were revoked.
     Revoked,
     /// Has these permissions on `*`.
     Wildcard(Permissions),
@@ -39,9 +39,11 @@ pub(super) enum Principal {
 pub(super) enum Need {
     Nothing,
     Token,
-    /// One of these sets of permissions on the topic, and these on the group.
+    /// Any one of the permission sets in the first field on the topic, and the permissions in the
+    /// second field on the group.
     Grants(&'static [Permissions], Permissions),
-    /// One of these sets of permissions on the topic, and one of these on the group.
+    /// Any one of the permission sets in the first field on the topic, and any one of those in the
+    /// second field on the group.
     Either(&'static [Permissions], &'static [Permissions]),
     /// `read` or `monitor` on `*`.
     ReadAllTopics,
@@ -103,8 +105,8 @@ impl Need {
 }
 
 impl Principal {
-    /// Returns the principals that are tested against every operation whose requirement they do not
-    /// meet.
+    /// Returns the principals for the rejection tests. Each is tested against every operation for
+    /// which it lacks the required permissions.
     pub(super) fn insufficient() -> Vec<Self> {
         let mut all = vec![
             Self::Anonymous,
@@ -213,7 +215,7 @@ impl Account {
         .await
     }
 
-    /// Creates an OIDC user, whose grants name one of its groups.
+    /// Creates an OIDC user that gets its grants through one of its user groups.
     async fn create_user(world: &World, grants: &[Grant<'_>]) -> Result<Self> {
         let name = world.unique("users");
         let holder = json!({"user_groups": [format!("corp:{name}")]});

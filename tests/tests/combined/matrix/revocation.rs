@@ -20,7 +20,8 @@ use tokio::sync::oneshot;
 const REVOCATION_TIME: Duration = Duration::from_secs(5);
 const REBALANCE_IN_PROGRESS: i16 = 27;
 const UNKNOWN_MEMBER_ID: i16 = 25;
-/// Much longer than a revocation may take.
+/// How long a request waits for records, in milliseconds. It is much longer than a revocation may
+/// take.
 const WAIT_MS: i32 = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,8 +134,9 @@ impl Case {
             .context("it is still waiting")?
     }
 
-    /// Waits until the group's description shows the request. Requests without a group cannot be
-    /// observed, but are sent before the revocation.
+    /// Waits until the group's description shows that the request is waiting. For a request without
+    /// a group this cannot be observed, so the test only ensures that it is sent before the
+    /// revocation.
     async fn await_waiting(self, world: &World, fixture: &Fixture) -> Result<()> {
         until("the request waits", async || {
             let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
@@ -163,7 +165,7 @@ impl Case {
         } else {
             (403, "FORBIDDEN")
         };
-        // The receiver outlives this function.
+        // The send cannot fail, because the receiver outlives this function.
         let start = || _ = started.send(());
         let (operation, body) = match self.wait {
             Wait::Take => (
@@ -246,8 +248,9 @@ impl Case {
             let outcome = request.send(&mut connection, api).await;
             if let (Api::Heartbeat, Ok(response)) = (api, &outcome) {
                 ensure!(response.code != 0, "still a member");
-                // A heartbeat that races with the revocation is rejected as if it had lost a grant.
-                // The next one closes the connection.
+                // If a heartbeat races with the revocation of the token, it is rejected as if the
+                // member had only lost a grant. Try again, because the next heartbeat makes the
+                // broker close the connection.
                 ensure!(self.loss != Loss::Token, "still connected: {response:?}");
             }
             Ok(outcome)
@@ -255,7 +258,7 @@ impl Case {
         match outcome.await? {
             Ok(response) => {
                 let has_record = String::from_utf8_lossy(&response.body).contains(SECRET_VALUE);
-                // The broker asks the member to rejoin, which every client does. The matrix checks
+                // These codes make every Kafka client rejoin the group. The main matrix test checks
                 // that the rejoin is rejected.
                 let expected = match (api, self.loss) {
                     (Api::Heartbeat, Loss::TopicGrant) => &[REBALANCE_IN_PROGRESS][..],

@@ -15,8 +15,8 @@ const CONSUME: Need = Need::Grants(&[READ], READ);
 const SEE_OFFSETS: Need = Need::Either(ANY, &[READ, READ, READ, MONITOR]);
 const CHANGE_OFFSETS: Need = Need::Grants(&[READ, MANAGE], MANAGE);
 const IMPORT: Need = Need::Grants(&[MANAGE | PUBLISH], NONE);
-/// A transactional id is covered by the patterns for groups. A fixture's transactional id is the
-/// name of its group.
+/// Grants for group patterns also cover transactional ids. A fixture's transactional id is the name
+/// of its group.
 const TRANSACT: Need = Need::Grants(&[NONE], PUBLISH);
 const PUBLISH_IN_TRANSACTION: Need = Need::Grants(&[PUBLISH], PUBLISH);
 const SEE_TRANSACTION: Need = Need::Either(&[NONE], ANY);
@@ -27,7 +27,7 @@ const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id
 const GRANT: &str =
     r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
-/// The Kafka APIs that change a fixture which has no member.
+/// The Kafka APIs that modify a fixture even if its group has no member.
 const WRITES: &[Api] = &[
     Api::Produce,
     Api::CreateTopics,
@@ -58,8 +58,8 @@ pub(super) struct Row {
     pub(super) need: Need,
     pub(super) query: &'static str,
     pub(super) body: &'static str,
-    /// The method and path to send, instead of the route's own; `{via}` is the broker that receives
-    /// it.
+    /// The method and path to send, instead of the route's own. `{via}` is replaced with the id of
+    /// the broker that receives the request.
     pub(super) instead: Option<&'static str>,
     /// A request that an administrator sends first, with its body.
     pub(super) preparation: Option<(&'static str, &'static str)>,
@@ -71,7 +71,8 @@ pub(super) struct Row {
     /// For an operation that returns a list: a name that must be in the list only if the principal
     /// is authorized.
     pub(super) lists: Option<&'static str>,
-    /// The status or error code for an authorized request, unless that is 200 or 0.
+    /// The HTTP status or Kafka error code that an authorized request gets. `None` means 200 or 0,
+    /// respectively.
     pub(super) result: Option<i32>,
 }
 
@@ -267,7 +268,8 @@ fn cluster() -> Vec<Row> {
             admin("GET /admin/account-keys"),
             admin("DELETE /admin/rebalance"),
             admin("DELETE /admin/brokers/{broker}").instead("DELETE /admin/brokers/9"),
-            // These would disturb the other rows if they succeeded.
+            // These requests are invalid on purpose, because they would disturb the other rows if
+            // they succeeded.
             admin("POST /admin/rebalance")
                 .instead("POST /admin/rebalance?timeout_ms=0")
                 .result(422),

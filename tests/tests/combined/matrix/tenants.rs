@@ -1,5 +1,5 @@
-//! Runs every row as the member of a tenant, which must be served under its own prefix and nowhere
-//! else.
+//! Runs every row as a member of a tenant. The member must be served for names with the tenant's
+//! prefix, and rejected for all others.
 
 use super::principals::{ALL, Principal};
 use super::rows::{Operation, Row, rows};
@@ -31,7 +31,7 @@ async fn a_member_may_use_its_own_prefix_and_nothing_else() {
         world,
         callers: BTreeMap::new(),
     };
-    // The rows about tenants create one inside the fixture's prefix.
+    // Skip the rows about tenants, because they create another tenant inside the fixture's prefix.
     let rows: Vec<_> = rows()
         .into_iter()
         .filter(|row| !row.name().contains("/admin/tenants"))
@@ -84,8 +84,8 @@ async fn check(
         before == after,
         "refused requests changed\n  {before}\nto\n  {after}"
     );
-    // The rows that need nothing include the steps of a login, which an authenticated connection
-    // cannot repeat.
+    // Skip the rows that need no permission. They include the steps of a login, which an
+    // authenticated connection cannot repeat.
     if is_served && !row.need.is_met_by(Principal::Anonymous) {
         let outcome = send(&member, via, row, &fixture).await?;
         ensure!(

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// The value of the fixtures' records, which no refusal may contain.
+/// The value of the fixtures' records. It must never appear in the response to a rejected request.
 pub(super) const SECRET_VALUE: &str = "for-the-team-only";
 pub(super) const AUDIENCE: &str = "pubsub.test";
 
@@ -42,8 +42,8 @@ static CLUSTER: Shared = Shared::new(|| {
     }
 });
 
-/// The role of the broker that receives a request. Only the leader has a replica, so the others
-/// must forward it.
+/// The role of the broker that receives a request. Only the leader has a replica, so the other
+/// brokers must forward the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Controller,
@@ -112,7 +112,7 @@ impl World {
             .with_token(ticket_of(Subject::ServiceAccount(format!("shop/{name}"))))
     }
 
-    /// Returns an OIDC user who is in that group.
+    /// Returns an OIDC user that is a member of `group`.
     pub(super) fn user(&self, group: &str) -> Caller {
         self.admin
             .with_token(Some(ISSUER.token("someone", &["staff", group])))
@@ -271,7 +271,8 @@ impl Fixture {
         }
     }
 
-    /// Opens a transaction with one record and the group, whose name is also the transactional id.
+    /// Opens a transaction, writes one record in it, and adds the fixture's group to it. The
+    /// group's name is also the transactional id.
     pub(super) async fn begin_transaction(&mut self, caller: &Caller) -> Result<()> {
         let client = Client::new(
             caller.cluster.place(self.leader).kafka,
@@ -296,7 +297,8 @@ impl Fixture {
         self.join_with(Api::JoinGroup, caller, via).await
     }
 
-    /// As [`Fixture::join`], with the request of either group protocol.
+    /// Like [`Fixture::join`], but `api` selects the group protocol: JoinGroup or
+    /// ConsumerGroupHeartbeat.
     pub(super) async fn join_with(&mut self, api: Api, caller: &Caller, via: u32) -> Result<()> {
         let generation = until("the member joins", async || {
             let joined = self

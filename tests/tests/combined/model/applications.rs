@@ -20,7 +20,7 @@ pub(super) struct Keyed {
     key: String,
     partition: usize,
     body: Value,
-    /// The offset, or the id and due time, from its first response.
+    /// The offset from the first response or, for a delayed publish, the id and due time.
     first: [Value; 3],
     delay_ms: u64,
     /// The number of restarts in the run before this publish.
@@ -85,8 +85,8 @@ impl Run {
         self.read_first_time(topic, position).await
     }
 
-    /// Repeats every keyed publish, and reuses its key for another record. Neither may store
-    /// anything.
+    /// Repeats every publish that had an idempotency key, and also reuses each key for a different
+    /// record. Neither request may store a record.
     pub(super) async fn repeat_keyed(&mut self, topic: usize) -> Result<()> {
         let model = &self.topics[topic];
         for keyed in &model.keyed {
@@ -153,7 +153,7 @@ impl Run {
         self.check_scheduled(topic).await
     }
 
-    /// Looks up every key that samples have.
+    /// Runs a key lookup for every key that sample records can have.
     pub(super) async fn look_up(&mut self, topic: usize) -> Result<()> {
         for key in [Key::Empty, Key::Text, Key::Binary] {
             let key = self
@@ -190,7 +190,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that a paused queue delivers nothing, and has no backlog. It is then resumed.
+    /// Pauses a queue, checks that it delivers nothing and reports no backlog, and resumes it.
     pub(super) async fn pause(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
         let (name, group) = (&model.name, &model.queues[queue].group);
@@ -293,7 +293,8 @@ impl Run {
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
-        // The model could not read the redriven copy if it came after an open transaction.
+        // Commit any open transaction first. Otherwise the redriven copy would be stored behind it,
+        // where the test cannot read it.
         self.commit_if_open_in(topic, partition).await?;
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_compacted || is_skipped {

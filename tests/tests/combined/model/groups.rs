@@ -164,7 +164,7 @@ impl Run {
             id,
             epoch: 0,
         };
-        // A member that has lost its coordinator joins again under its id.
+        // Retry on errors. A member that has lost its coordinator rejoins with the same id.
         let owned = until("a member joins and commits", async || {
             let owned = member.join(&commit, &all).await?;
             member.commit(&commit).await.map(|()| owned)

@@ -44,7 +44,8 @@ impl Run {
                 && config["compact"] == *compact
                 && config["retention_ms"].is_null()
                 && (config["partitioner"] == "murmur2") == *murmur2
-                // A dead-letter topic gets whichever size limit its dead letters need.
+                // Skip the size limit of dead-letter topics, because brokers set it to whatever the
+                // dead letters need.
 && (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
                 && config["kafka_settings"]["segment.ms"].as_str() == segment_ms.as_deref()
         };
@@ -154,7 +155,8 @@ impl Run {
     }
 
     pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
-        // Jobs of one key keep their order across partitions only if the older ones are visible.
+        // Commit open transactions first. Jobs with the same key keep their order across partitions
+        // only if the older jobs are visible.
         for partition in 0..self.topics[topic].partitions.len() {
             self.commit_if_open_in(topic, partition).await?;
         }
@@ -162,8 +164,8 @@ impl Run {
         match protocol {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
             Protocol::Kafka => {
-                // A retry, like a request at the maximum, does not increase the count and is
-                // rejected.
+                // The broker rejects a request that does not increase the partition count. That
+                // happens on a retry, or when the topic is already at `PARTITIONS_MAX`.
                 let code = self
                     .kafka(Api::CreatePartitions, &self.request(topic, partitions))
                     .await?
@@ -180,7 +182,7 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Turns compaction on, and waits until it has removed a record. It then keeps running during
+    /// Turns compaction on, and waits until it has removed a record. Compaction stays on during
     /// later operations.
     pub(super) async fn compact(&mut self, topic: usize, version: Option<Version>) -> Result<()> {
         if self.topics[topic].compact {
@@ -191,7 +193,8 @@ impl Run {
         let partition = self.topics[topic].partition_for(&record, 0);
         self.commit_if_open_in(topic, partition).await?;
         let superseded = self.topics[topic].partitions[partition].records.len();
-        // The newest batch is not compacted, so the first record needs two successors.
+        // The newest batch is never compacted, so publish two more records with the same key to get
+        // the first one removed.
         for protocol in [Protocol::Kafka, Protocol::Http, Protocol::Kafka] {
             self.publish(topic, protocol, vec![record.clone()], 0)
                 .await?;
@@ -227,8 +230,9 @@ impl Run {
 
     /// Lets retention remove every record.
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
-        // The retention is long enough that a retention check that starts under this setting does
-        // not delete the records of the next operation.
+        // A retention check that starts under this setting may still be running during the next
+        // operation. The retention time is long enough that such a check does not delete that
+        // operation's records.
         self.alter(
             topic,
             json!({"retention_ms": u64::try_from(scaled(Duration::from_secs(1)).as_millis())?}),
@@ -358,11 +362,12 @@ impl Run {
         Ok(())
     }
 
-    /// Backs up, deletes all topics and groups, and restores them. Only jobs in flight change:
-    /// their attempt is repeated.
+    /// Takes a backup, deletes all topics and groups, and restores them. The state must be
+    /// unchanged, except that jobs that were in flight are delivered again with the same attempt
+    /// number.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        // Whether markers at the end of a log are restored would depend on when the delayed record
-        // arrives.
+        // Wait for the pending delayed record if its partition may end in transaction markers.
+        // Otherwise, whether those markers are restored would depend on when the record arrives.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
             let (model, log) = (
                 &self.topics[*topic],
@@ -438,7 +443,8 @@ impl Run {
 
     fn restored(&mut self, topic: usize) {
         let model = &mut self.topics[topic];
-        // A backup ends before the open transaction, even if other records follow that.
+        // A backup ends before the open transaction, even if other records were written after the
+        // transaction began.
         for log in &mut model.partitions {
             let end = log.visible_end();
             log.records.truncate(end);

@@ -64,8 +64,8 @@ pub(super) enum Action {
         samples: Vec<Sample>,
         pick: usize,
     },
-    /// Leaves a record pending, so that a restart, restore or recreation can follow before it is
-    /// due.
+    /// Publishes a delayed record without waiting for it, so that a restart, restore or topic
+    /// recreation can happen before it is due.
     Delay {
         sample: Sample,
         delay_ms: u64,
@@ -87,8 +87,8 @@ pub(super) enum Action {
     Redrive {
         queue: usize,
     },
-    /// Writes records and perhaps an offset in the open transaction, or begins one with this
-    /// version of the protocol.
+    /// Writes records, and possibly an offset, in the open transaction. If none is open, begins one
+    /// with this version of the protocol.
     Transact {
         version: Version,
         samples: Vec<Sample>,
@@ -144,8 +144,8 @@ pub(super) enum Action {
         allows_huge: bool,
         pick: usize,
     },
-    /// Turns compaction on. With a version, the newest records of a key belong to an aborted and an
-    /// open transaction.
+    /// Turns compaction on. If a transaction protocol version is given, it also writes the newest
+    /// records of a key in an aborted transaction and in an open one.
     Compact(Option<Version>),
     Trim,
     /// Deletes the oldest records of one partition with DeleteRecords, or over HTTP.
@@ -173,7 +173,7 @@ pub(super) enum Action {
     BackUpAndRestore,
 }
 
-/// Random choices, with the topic and queue that the current phrase uses.
+/// The source of random choices, with the topic and queue that the current `Phrase` uses.
 struct Choices {
     rng: StdRng,
     topic: usize,
@@ -328,7 +328,7 @@ pub(super) fn sequence(seed: u64) -> Vec<Operation> {
             .unwrap();
         operations.extend(phrase(&mut choices));
     }
-    // These change no state, so they can go anywhere, even inside a phrase.
+    // Quota checks change no state, so they can be inserted anywhere, even inside a phrase.
     for _ in 0..QUOTA_CHECKS {
         let check = choices.with(|c| Action::ExceedQuota {
             protocol: c.protocol(),

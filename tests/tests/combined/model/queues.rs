@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const REASON: &str = "it failed";
 
 impl Run {
-    /// Returns a request body that names a queue, with more fields.
+    /// Adds the topic and group of a queue to `fields`, and returns the result as a request body.
     fn of_queue(&self, topic: usize, queue: usize, mut fields: Value) -> Value {
         fields["topic"] = self.topics[topic].name.as_str().into();
         fields["group_id"] = self.topics[topic].queues[queue].group.as_str().into();
@@ -102,9 +102,10 @@ impl Run {
         let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else {
             return Ok(());
         };
-        // Whether a superseded record can be redelivered depends on when compaction runs. So does
-        // whether it still blocks its successor, because the coordinator may forget the key of a
-        // record that compaction removed.
+        // Two things depend on when compaction runs: whether a superseded record can be
+        // redelivered, and whether it still blocks the next record with its key (the coordinator
+        // may forget the key of a removed record). The model cannot predict either, so acknowledge
+        // such jobs as done.
         let model = &self.topics[topic];
         let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
             && verdict != Verdict::Dead;
@@ -118,8 +119,8 @@ impl Run {
         self.retake_if_compacted(topic).await
     }
 
-    /// Leaves no job of a compacted topic waiting for a retry, because the next publish could
-    /// supersede it.
+    /// If the topic is compacted, takes all jobs that are waiting for a retry, because the next
+    /// publish could supersede their records.
     pub(super) async fn retake_if_compacted(&mut self, topic: usize) -> Result<()> {
         for queue in 0..2 {
             while self.topics[topic].compact && self.topics[topic].queues[queue].has_waiting() {
@@ -304,8 +305,8 @@ impl Run {
         Ok(())
     }
 
-    /// Acknowledges every remaining job. A further take must then return no job that the model does
-    /// not have.
+    /// Acknowledges every remaining job. A further take must not return any job that is unknown to
+    /// the model.
     pub(super) async fn drain(&mut self, topic: usize, queue: usize) -> Result<()> {
         loop {
             self.ack_all(topic, queue).await?;

@@ -71,7 +71,7 @@ pub(super) enum Headers {
     None,
     Text,
     Repeated,
-    /// As if the record had failed in queue 0 of topic 0.
+    /// Dead-letter headers, as if the record had failed in queue 0 of topic 0.
     DeadLetter,
 }
 
@@ -86,7 +86,8 @@ impl Headers {
 }
 
 impl Sample {
-    /// `topic` and `group` are the names for [`Headers::DeadLetter`].
+    /// Builds the record for this sample. `topic` and `group` are the names that
+    /// [`Headers::DeadLetter`] puts into the headers.
     pub(super) fn record(self, topic: &str, group: &str) -> Expected {
         let some = |bytes: &[u8]| Some(bytes.to_vec());
         let key = match self.0 {
@@ -157,11 +158,12 @@ pub(super) struct Expected {
     pub(super) kafka: Record,
     /// The key, value and headers in JSON.
     pub(super) http: Value,
-    /// Only a record from a Kafka producer has a timestamp of its own.
+    /// The protocol that the record was published with. Only a record from a Kafka producer has its
+    /// own timestamp.
     pub(super) origin: Protocol,
     /// When the leader appended the record, or 0 until it is first read.
     pub(super) appended_ms: i64,
-    /// Orders the records of all partitions.
+    /// The record's position in the order of appends across all partitions.
     pub(super) sequence: usize,
     /// Whether compaction may remove it.
     pub(super) removable: bool,
@@ -260,7 +262,7 @@ impl Expected {
         }
     }
 
-    /// Returns a copy with these dead-letter headers instead of those that it has.
+    /// Returns a copy of the record whose dead-letter headers are replaced with `history`.
     pub(super) fn dead_letter(&self, history: &[(&str, String)]) -> Self {
         let mut copy = Self::new(self.kafka.clone(), self.http.clone(), self.origin);
         let headers = copy.http["headers"].as_object_mut().unwrap();
@@ -318,8 +320,8 @@ impl Expected {
                 expected.to_string()
             );
         }
-        // Compaction may remove a record from one replica before it is first read, and later from
-        // another.
+        // The append time may be unknown (0). Compaction may have removed the record from the
+        // replica that was read first, while another replica still has it.
         let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
         ensure!(
             is_timely,

@@ -156,8 +156,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the records that a broker has appended by itself. A dead letter can have several
-    /// copies.
+    /// Waits for and returns the records that a broker has appended without a publish from the
+    /// test. There may be several, because a dead letter can be written more than once.
     pub(super) async fn read_new(&self, topic: usize, partition: usize) -> Result<Vec<Value>> {
         let known = self.topics[topic].partitions[partition].records.len();
         let end = until("a new record", async || {
@@ -193,7 +193,8 @@ impl Run {
     ) -> Result<()> {
         let record = self.sample(sample).over(Protocol::Http);
         let partition = self.topics[topic].partition_for(&record, pick);
-        // The model could not count the copies that arrive after an open transaction.
+        // Commit any open transaction first. Otherwise the delayed record would be stored behind
+        // it, where the test cannot read it to count its copies.
         self.commit_if_open_in(topic, partition).await?;
         let name = &self.topics[topic].name;
         let operation =
@@ -234,7 +235,8 @@ impl Run {
             found.len()
         );
         for found in found {
-            // A broker measures the delay on its monotonic clock, and rounds both times.
+            // Allow 50 ms of tolerance, because a broker measures the delay on its monotonic clock
+            // and rounds both timestamps.
             let earliest_ms = record.appended_ms - 50;
             ensure!(
                 found["ts_ms"].as_i64() >= Some(earliest_ms),
@@ -257,7 +259,8 @@ impl Run {
             .positions()
             .into_iter()
             .map(|position| letters.record(position));
-        // With its added headers, a record of the maximum size is too large to publish.
+        // Skip records of the maximum size. With the dead-letter headers added, they are too large
+        // to publish.
         let newest = records
             .filter(|record| !record.is_large())
             .max_by_key(|record| record.sequence);
@@ -265,7 +268,8 @@ impl Run {
             .await
     }
 
-    /// Reads a partition from some offset on, and the dead letters of that partition.
+    /// Reads a partition of the topic, and a partition of its dead-letter topic, from the positions
+    /// that `pick` selects.
     pub(super) async fn read_some(
         &self,
         topic: usize,
@@ -315,8 +319,8 @@ impl Run {
         self.check_end(topic, (partition, from), &offsets).await
     }
 
-    /// Checks that a read reached the last visible record, which nothing supersedes, and that no
-    /// record follows.
+    /// Checks that a read reached the last visible record, and that no record follows it.
+    /// Compaction cannot have removed that record, because no newer one supersedes it.
     async fn check_end(
         &self,
         topic: usize,
@@ -367,8 +371,8 @@ impl Run {
         Ok(offsets)
     }
 
-    /// Reads until `end` or beyond. A follower learns a little later than its leader that a record
-    /// is committed.
+    /// Reads until offset `end` is reached. This may take retries, because a follower learns
+    /// slightly later than its leader that a record is committed.
     pub(super) async fn read_http(
         &self,
         topic: usize,
