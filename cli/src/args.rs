@@ -185,7 +185,7 @@ pub(crate) fn parse() -> Cli {
         .unwrap_or_else(|error| error.format(&mut command()).exit())
 }
 
-/// Returns whether the command, at any depth, has `--quiet` and was given it.
+/// Returns whether `--quiet` was given to a subcommand at any depth.
 fn is_quiet(matches: &ArgMatches) -> bool {
     matches.subcommand().is_some_and(|(_, inner)| {
         matches!(inner.try_get_one::<bool>("quiet"), Ok(Some(true))) || is_quiet(inner)

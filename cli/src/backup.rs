@@ -67,8 +67,8 @@ of the pod, container or instance. Set AWS_REGION to the bucket's region.";
 const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, out-of-order work queue acknowledgements, \
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
-/// How long a command retries to reach a broker. It is long enough to outlast the failure of some
-/// brokers.
+/// How long a command keeps trying to reach a broker. It is long enough for the cluster to recover
+/// from the failure of some brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(60);
 /// Maximum number of partitions that are copied concurrently. Each uses a few MiB of memory.
 pub(crate) const AT_ONCE: usize = 4;
@@ -173,8 +173,8 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
         )
         .hint("upgrade the brokers, or back up into a directory"));
     }
-    // Reject an empty backup. It would count as the successor of the backups that were made while
-    // the token still had its grants.
+    // Reject a backup that is empty because the token has lost its grants. It would count as the
+    // newest backup, and so supersede the earlier ones that contain data.
     if manifest.topics.is_empty() && !manifest.omitted.is_empty() {
         return Err(Failure::refused(
             ErrorCode::Forbidden,
@@ -418,7 +418,8 @@ async fn leave_out_unreadable(
                     topic.name
                 ));
             }
-            // Any other error recurs when the topic is saved.
+            // Keep the topic despite any other error. The error will recur, and be reported, when
+            // the topic is saved.
             Ok(_) | Err(_) => manifest.topics.push(topic),
         }
     }
@@ -493,7 +494,8 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
         .map(|topic| (topic.name, topic.id))
         .collect();
     manifest.topics.retain(|topic| {
-        // A broker that lags may still list a topic that was deleted between two of its partitions.
+        // Also require that all partitions were saved. The topic may have been deleted after only
+        // some were, and a broker with stale metadata may still list it.
         let stays = there.get(&topic.name) == Some(&topic.id) && topic.is_complete();
         if !stays {
             say(&format!(

@@ -22,7 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 /// the process stops.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(30);
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
-/// If the head was flushed within this time, its dead rows are left to the next flush.
+/// If the head was flushed within this time, its dead rows are not deleted individually, because
+/// the next flush will remove them.
 const BUSY_HEAD: Duration = Duration::from_secs(60);
 /// Maximum number of dead head rows that one [`Job::Save`] deletes.
 const DEAD_ROWS_MAX: usize = 10_000;
@@ -88,7 +89,8 @@ impl Writer {
         }
     }
 
-    /// Bounds the head, which is in memory, when records arrive faster than they are flushed.
+    /// Waits while the head is at its size limit. The head is held in memory, and would otherwise
+    /// grow without bound when records arrive faster than they are flushed.
     fn await_flush(&self) {
         let Turns {
             head_bytes,
@@ -214,8 +216,8 @@ fn commit_group(
     Ok(())
 }
 
-/// Takes at least one job from the front of the queue, and more until their transaction would grow
-/// the write-ahead log too much.
+/// Takes jobs from the front of the queue for one transaction. Always takes one job, and stops once
+/// the total size reaches `STORE_GROUP_BYTES_MAX`, which limits the growth of the write-ahead log.
 fn take_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     let (mut group, mut bytes) = (Vec::new(), 0);
     while let Some(job) = waiting.pop_front() {

@@ -1,8 +1,9 @@
 //! Compaction of topics that keep the newest record of each key. Every broker compacts its own
 //! replicas, one at a time, while appends and deletions continue.
 //!
-//! A log is compacted once it has as many new records as the previous round retained. This bounds
-//! the work per record, and keeps a log at most twice as long as necessary.
+//! A log is compacted again once the number of new records reaches the number that its previous
+//! compaction retained. This bounds the work per record, and keeps a log at most twice as long as
+//! necessary.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
@@ -125,8 +126,8 @@ fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
 struct Now {
     /// The current time in milliseconds since 1970; `None` while the clock is not trusted.
     ms: Option<i64>,
-    /// Whether all replicas are in sync. A replica that never gets a tombstone would keep the key's
-    /// old record.
+    /// Whether all replicas are in sync. Tombstones are removed only then, because a replica that
+    /// never receives a tombstone would keep the key's old record.
     is_in_sync: bool,
     timing: Timing,
 }
@@ -169,8 +170,8 @@ impl Next {
 struct Due {
     /// Compaction is due once the visible end reaches this offset.
     end: Offset,
-    /// Compaction is also due at this time, when tombstones have been retained for long enough. In
-    /// milliseconds since 1970.
+    /// The time at which the tombstones have been retained for long enough, in milliseconds
+    /// since 1970. Compaction is also due then.
     settled_ms: i64,
 }
 
@@ -413,8 +414,8 @@ fn decide(
                 },
             )),
             Fate::Joins(grown) => {
-                // If the gap is not among the changes yet, it is on disk in the form that `way`
-                // remembers.
+                // If the preceding gap is not among the changes yet, it is already on disk, and
+                // `before` is its stored form.
                 let gap = Change {
                     old: before.expect("what is joined lies before"),
                     new: None,
@@ -640,7 +641,8 @@ mod tests {
     async fn a_log_with_more_keys_than_a_round_holds_is_finished_without_another_publish() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        // A round reads at least one step, which holds about ten of these.
+        // A round reads at least one step of `STEP_BYTES`, which holds about ten records of this
+        // size.
         let (keys, value) = (
             (0..25).map(|key| key.to_string()).collect::<Vec<_>>(),
             format!("\"{}\"", "x".repeat(100_000)),

@@ -150,7 +150,8 @@ async fn kafka_form(
         let peer_base = broker.endpoint(replica).ok_or_else(unread)?.peer_base;
         stored_at(broker.inner.questions.peers(), &peer_base, place, offset).await
     };
-    // If compaction has just removed the record, the next attempt finds it gone.
+    // A gap means that compaction has just removed the record. Fail this attempt; the next one then
+    // handles the record as removed.
     let stored = stored.filter(|batch| !batch.is_gap()).ok_or_else(unread)?;
     if !stored.is_kafka() {
         return Ok(None);
@@ -172,15 +173,15 @@ fn copy(
     may_be_large: bool,
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
-    // In any other topic, a record with these headers was redriven or has inherited them, and is an
-    // ordinary job.
+    // Check the topic as well as the headers. Outside its dead-letter topic, a record with
+    // dead-letter headers was redriven or has inherited them, and is an ordinary job.
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
-    // The copy may exceed the record size limit. Only escapes or repeated header names can make a
-    // record fill a whole batch.
+    // With the added headers, the copy may exceed the record size limit, as long as it fits in a
+    // batch. It can fail to fit only if escapes or repeated header names have inflated the record.
     let with = |headers| {
         record
             .copy(form, headers)
@@ -194,8 +195,8 @@ fn copy(
     })
 }
 
-/// Returns the headers that describe where and why a job failed. A header without a value must not
-/// be inherited from the original record.
+/// Returns the headers that describe where and why a job failed. A value of `None` means that the
+/// copy must not inherit that header from the original record.
 fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Option<String>)> {
     let named = dead_letter
         .to

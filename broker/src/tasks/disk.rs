@@ -40,8 +40,8 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
     }
 }
 
-/// Interval at which the replicas' rows are saved for external readers of the file. The batches
-/// already carry the same information.
+/// Interval at which the replicas' rows are saved. This is only for external readers of the file,
+/// because the broker can derive the same information from the batches.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
 /// Saves the replicas' rows, and reports which storage keys are in use and whether quarantined
@@ -90,9 +90,9 @@ pub(crate) async fn save_and_report(
     Ok(())
 }
 
-/// Interval at which the volume's state is sent to the control task even if it has not changed. If
-/// the disk was full only between two checks, only the election state store has noticed, and it
-/// must learn that there is space again.
+/// Interval at which the volume's state is sent to the control task even if it has not changed. The
+/// disk can fill up and recover between two checks without this task noticing. The election state
+/// store may have noticed, and must then learn that there is space again.
 const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 
 /// Reports to the control state machine whether the volume accepts writes, so that leadership moves
@@ -147,7 +147,8 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
             continue;
         }
         told = Some(Instant::now());
-        // Followers must not fill a head that cannot be flushed either.
+        // Report a backlogged head as unhealthy too, so that follower replicas stop adding to a
+        // head that cannot be flushed.
         broker
             .inner
             .replicas

@@ -77,8 +77,8 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
             }
             Err(error) => tracing::debug!(%partition, %error, "a log could not be indexed"),
         }
-        // The reserve of a full disk is for deletions and group state. Lookups continue until their
-        // memory is full too.
+        // Do not write the index on a full disk, whose reserve is for deletions and group state.
+        // Lookups keep working until the unsaved entries reach their memory limit.
         if !store.storage_full() {
             let log_start = views.borrow().log_start;
             continues |= index.make_room().await?;

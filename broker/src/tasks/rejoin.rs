@@ -1,5 +1,5 @@
-//! A broker whose catalog is corrupt rejoins as if on a new volume, once the other brokers confirm
-//! that they hold all its records.
+//! Rejoining the cluster after catalog corruption. The broker starts over with an empty volume,
+//! once the other brokers confirm that they hold all its records.
 
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
@@ -20,7 +20,8 @@ use tokio::time::Instant;
 /// How long to wait for the other brokers to start and elect a controller. After that the process
 /// exits, so that the failure is visible.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for a running cluster to cover the remaining partitions.
+/// Once a majority has responded, how long to wait for other brokers to confirm an intact in-sync
+/// replica of each remaining partition.
 const COVERAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

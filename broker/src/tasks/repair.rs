@@ -81,7 +81,8 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
         }
     }
 
-    // A corrupt page rarely holds only one extent.
+    // Scrub the whole of each affected segment, because a corrupt page usually holds batches of
+    // several extents.
     for segment in segments {
         if let Err(error) = store.scrub_segment(segment).await {
             tracing::debug!(segment, %error, "a segment could not be scrubbed");
@@ -168,7 +169,8 @@ fn escalate(
     failure: &mut Failure,
 ) -> anyhow::Result<()> {
     let Some(image) = broker.image() else {
-        // Without an image, no other replica has been contacted yet.
+        // Restart the timeout. Without an image, the repair has not been able to contact any other
+        // replica yet.
         failure.since = Instant::now();
         return Ok(());
     };
@@ -180,8 +182,9 @@ fn escalate(
         tracing::error!(topic, %partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
     }
 
-    // No follower can get past a batch that only its leader had, so nothing more would be
-    // committed. The next leader truncates it.
+    // If the corrupt batch is uncommitted and only this leader had it, no follower can replicate
+    // past it, and nothing more can be committed. Exit so that another replica becomes the leader,
+    // which truncates the batch.
     let is_uncommitted = broker
         .online_view(partition)
         .is_some_and(|view| view.role == Role::Leader && offset >= view.high_watermark);

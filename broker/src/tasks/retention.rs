@@ -131,8 +131,8 @@ impl Bounded {
             self.view = broker.view(partition);
         }
         let view = self.view.as_ref()?.borrow();
-        // Use the high watermark: the store has only written records, and only committed ones can
-        // be trimmed.
+        // Use the high watermark as the end, not the log end. The store sees only records that are
+        // already on disk, and only committed records can be trimmed.
         let end = view.high_watermark;
         let is_due = match self
             .last_check
@@ -163,8 +163,9 @@ async fn apply_retention(
     now_ms: Option<i64>,
 ) -> Option<i64> {
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
-    // Half of the slack is for waiting until a whole extent has expired, and half for trimming
-    // several batches together.
+    // The allowed delay is `1 / SLACK_FRACTION` of the age limit, split in two halves of
+    // `slack_ms`. One half lets a whole extent expire before it is deleted. The other half
+    // postpones the next check, so that several batches are trimmed together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
     let found = broker
         .inner
@@ -187,8 +188,8 @@ async fn apply_retention(
     old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
 }
 
-/// Returns the time until which nothing expires. Returns `None` if the scan did not reach a
-/// retained record, so that the next scan continues.
+/// Returns the time before which no record expires. Returns `None` if the scan did not reach a
+/// retained record, so that the log is scanned again at the next check.
 fn old_at(age: Option<i64>, oldest_ms: Option<i64>) -> Option<i64> {
     // Without an age limit, nothing ever expires.
     oldest_ms.map(|oldest| age.map_or(i64::MAX, |age| oldest.saturating_add(age).saturating_add(1)))

@@ -12,8 +12,8 @@ const START_DELAY: Duration = Duration::from_secs(60);
 /// The catalog is small and determines what is deleted, so it is verified more often than the
 /// batches.
 const CATALOG_PERIOD: Duration = Duration::from_secs(600);
-/// The minimum scrub rate. Without it, a small volume would be spread over the whole period, and
-/// the broker may not run for that long.
+/// The minimum scrub rate. Without it, scrubbing a small volume would be stretched over the whole
+/// period, and the broker might restart before it finished.
 const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
 /// Each step is followed by a pause of at least this many times its duration, so a busy disk slows
 /// the scrubber down.
@@ -68,11 +68,13 @@ async fn scrub_batches(broker: &Broker, period: Duration) -> Result<(), StoreErr
     let store = &broker.inner.store;
     store.key_index().scrub().await;
 
-    // Aim to finish in half the period, which leaves time for yielding.
+    // Aim to finish in half the period, which leaves time for the longer pauses when the disk is
+    // busy.
     let bytes = store.sizes().values().sum::<u64>() as f64;
     let bytes_per_second = (2.0 * bytes / period.as_secs_f64()).max(BYTES_PER_SECOND_MIN);
 
-    // A broker that restarts often must not always read the same replicas.
+    // Start at a random replica. Otherwise a broker that restarts often would only ever scrub the
+    // first few.
     let mut replicas = store.ranges();
     let first = rand::random_range(0..=replicas.len());
     replicas.rotate_left(first);

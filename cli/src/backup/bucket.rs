@@ -120,8 +120,8 @@ impl Bucket {
         }))
     }
 
-    /// Returns whether a request has failed permanently. Each further request would be retried for
-    /// just as long.
+    /// Returns whether a request has failed after all its retries. Callers should then stop,
+    /// because each further request would spend just as long on retries.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed.get()
     }
@@ -163,8 +163,8 @@ impl Bucket {
         Unread::Missing(Failure::local(format!("{}/{name} is missing", self.url)))
     }
 
-    /// Lists a folder. Objects whose names a backup would not generate are omitted, so that they
-    /// are never deleted.
+    /// Lists a folder. Omits objects whose names a backup would not generate, so that unrelated
+    /// objects are never deleted.
     pub(crate) async fn list(&self, folder: &str) -> Result<Listing, Failure> {
         let path = self.path(folder);
         let is_ours = if folder == DATA { is_chunk } else { is_id };
@@ -209,7 +209,8 @@ impl Bucket {
         };
         decrypt(self.key.as_ref(), name, object.into()).map_err(|error| match error {
             Undecrypted::Corrupt => self.corrupt(name, "it cannot be decrypted"),
-            // Chunks are read after their manifest, so the key is already known to be correct.
+            // Report a key mismatch in a chunk as corruption. Chunks are read after their manifest,
+            // so the key is already known to be correct.
             Undecrypted::Key(_) if name.starts_with(DATA) => self.corrupt(name, "it is not encrypted like its manifest"),
             Undecrypted::Key(why) => Unread::Other(Failure::local(format!("{}/{name} {why}", self.url)).hint(
                 "all backups below one prefix use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",
@@ -229,8 +230,8 @@ impl Bucket {
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                // Garage reports a missing key in a bulk deletion as an error, which the library
-                // does not classify.
+                // Garage, an S3-compatible store, reports a missing key in a bulk deletion as an
+                // error, which `object_store` does not map to `NotFound`.
                 Err(error) if error.to_string().contains("NoSuchKey") => {}
                 Err(error) => return Err(self.failure("delete from", folder, &error)),
             }

@@ -231,8 +231,9 @@ async fn report(
     failures.into_result()
 }
 
-/// Returns the named backup, or else the newest. Without a name, it fails if the bucket has several
-/// series of backups, because the newest could be of an empty cluster.
+/// Returns the named backup, or else the newest. Without a name, it fails if the bucket has backups
+/// of several clusters or topic selections. The newest could then be the wrong one, such as a
+/// backup of an empty cluster.
 pub(crate) async fn choose(
     bucket: &Bucket,
     named: Option<&str>,

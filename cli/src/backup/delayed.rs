@@ -1,9 +1,11 @@
-//! Finds the pending delayed records. For each of their target partitions, it also finds an end
-//! offset such that every record is saved exactly once: either as pending, or below that end.
+//! Finds the pending delayed records. For each partition that they will be delivered to, it also
+//! finds the end offset up to which the backup saves that partition. Every record is then saved
+//! exactly once: either as pending, or as a delivered record below that end offset.
 //!
-//! Each partition of the internal topic is read to its end. Then the ends of its target partitions
-//! are looked up, and reading continues until the deliveries that were in flight have logged their
-//! offsets. Records that were delivered after the end stay pending.
+//! Each partition of the internal topic is read to its end. Then the end offsets of its target
+//! partitions are looked up, and reading continues until the deliveries that were in flight have
+//! logged their offsets. A record that was delivered at or above the end offset is saved as
+//! pending.
 
 use super::manifest::Manifest;
 use super::partition::Source;
@@ -20,8 +22,8 @@ use tokio::time::Instant;
 
 /// Maximum number of partitions whose end is requested concurrently.
 const ENDS_AT_ONCE: usize = 32;
-/// Maximum number of attempts to look up the ends. The lookup is repeated if the log was trimmed
-/// before it was read.
+/// Maximum number of attempts to look up the end offsets of the target partitions. The lookup is
+/// repeated if the internal topic was trimmed past records that had not been read yet.
 const ATTEMPTS_MAX: u32 = 5;
 /// How long to wait for deliveries in flight. After that their records stay pending, and may be
 /// restored twice.
@@ -38,11 +40,13 @@ pub(super) struct Waiting {
     pub(super) records: u32,
     /// Whether its delivery has begun.
     is_claimed: bool,
-    /// Whether it was delivered at or after its partition's saved end.
+    /// Whether the batch was delivered at or above the end offset up to which its partition is
+    /// saved.
     is_after_end: bool,
 }
 
-/// The ends by topic index and partition; `None` if the lookup failed.
+/// The end offsets of the target partitions, by topic index and partition; `None` if the lookup
+/// failed.
 type Ends = BTreeMap<(usize, u32), Option<Offset>>;
 
 /// Spools the delayed records, and stores the end offsets in the manifest. Returns the pending
@@ -121,8 +125,9 @@ impl Reader<'_> {
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<Option<u64>, Failure> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
-            // The first removed range is the trimmed part of the log. It does not record where its
-            // records were delivered.
+            // The first removed range is the trimmed part of the log. If it includes unread
+            // records, the offsets at which they were delivered are lost, so the end offsets must
+            // be looked up again.
             if page
                 .removed
                 .first()
@@ -136,8 +141,8 @@ impl Reader<'_> {
                     continue;
                 };
                 let (partition, due_ms) = (added.partition, added.due_ms);
-                // If its partition has no end, the batch was published during the backup and is
-                // skipped.
+                // Once the end offsets are known, a batch for a partition without one must have
+                // been published during the backup, and is skipped.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
                     let place = spool
                         .add(&serde_json::to_vec(added).expect("plain data"))

@@ -19,7 +19,8 @@ pub(super) enum Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// Saves an unfinished manifest. A bucket has checkpoints instead.
+    /// Saves an unfinished manifest. Does nothing for a bucket, where checkpoints record the
+    /// progress instead.
     pub(super) fn save_progress(self, manifest: &Manifest) -> Result<(), Failure> {
         match self {
             Self::Directory(dir) => manifest.store(dir),
@@ -188,7 +189,7 @@ impl<'a> ChunkWriter<'a> {
 }
 
 impl LogWriter<'_> {
-    /// Discards everything: the partition now starts at `start`.
+    /// Discards everything written so far, because the partition now starts at `start`.
     pub(super) fn restart(&mut self, start: Offset) -> Result<(), Failure> {
         match self {
             Self::File { file, records } => {

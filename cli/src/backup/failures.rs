@@ -48,8 +48,8 @@ impl Failures {
         self.0.is_empty()
     }
 
-    /// Returns whether the cluster still responds. If not, every remaining topic would wait for its
-    /// own timeout.
+    /// Returns whether the cluster still responds. If it does not, the caller should stop, because
+    /// each remaining topic would wait for its own timeout.
     pub(crate) async fn can_continue(client: &Client) -> bool {
         client.admin().brokers().await.is_ok()
     }

@@ -1,5 +1,5 @@
-//! One delivery of delayed records: publishes the batches that an intent determines, and logs their
-//! records as done.
+//! One delivery of delayed records: publishes the batches that an intent specifies, and then marks
+//! their records as done in the internal topic.
 
 use crate::cluster::delayed::Led;
 use crate::service::Service;
@@ -62,7 +62,8 @@ impl Delivery {
             .sum();
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
-            // This broker's image may not contain the topic yet.
+            // The topic is either deleted, or too new for this broker's image. In the latter case,
+            // fail so that the delivery is retried.
             if waiting
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)
@@ -100,8 +101,9 @@ impl Delivery {
         }))
     }
 
-    /// Logs the records as done, and keeps retrying while this broker leads the partition. It also
-    /// tries a new leader, because a leader that runs release 0.2.0 ignores the intent.
+    /// Marks the records as done in the internal topic, and keeps retrying while this broker leads
+    /// the partition. After a leader change, it makes a limited number of attempts at the new
+    /// leader, because a leader that runs release 0.2.0 ignores the intent.
     async fn log_done(&self, stored: Option<Stored>) {
         let Self {
             service,

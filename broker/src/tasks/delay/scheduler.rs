@@ -36,8 +36,8 @@ pub(super) async fn schedule(
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
 ) {
-    // A new state machine does not know which deliveries the previous one has in flight, so it
-    // waits for them.
+    // Tracks deliveries in flight. They must finish before a new state machine is loaded, because
+    // it would not know about them.
     let under_way = TaskTracker::new();
     under_way.close();
     loop {
@@ -71,8 +71,9 @@ struct Scheduler {
 }
 
 impl Scheduler {
-    /// Replays a partition. As for groups, a barrier is appended first. Once the barrier is
-    /// committed, so is everything that earlier leaders wrote, including their intents.
+    /// Loads a scheduler by replaying a partition. Like a group coordinator, it first appends a
+    /// barrier record. Once the barrier is committed, so is everything that earlier leaders wrote,
+    /// including their intents.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
         let mut view = service.cluster_layer().view(partition)?;
@@ -140,8 +141,8 @@ impl Scheduler {
             if !leads(&view, self.led.1) {
                 return None;
             }
-            // Handle all finished deliveries, so that the next intents of their partitions share a
-            // commit.
+            // Handle all finished deliveries first, so that the next intents for their target
+            // partitions can be written in one commit.
             while let Ok((to, outcome)) = self.ended.try_recv() {
                 self.delays.finish(self.now(), to, outcome);
             }
@@ -267,7 +268,8 @@ impl Scheduler {
         self.commit_or_pause(moved(moves, &waiting)).await
     }
 
-    /// Commits a batch, or pauses if it is rejected. The state machine then requests it again.
+    /// Commits a batch, or pauses if the batch is rejected. After a rejection, the state machine
+    /// requests the same write again.
     async fn commit_or_pause(&mut self, batch: Batch) -> Option<()> {
         if self.commit(batch).await?.is_err() {
             tokio::time::sleep(AGAIN).await;

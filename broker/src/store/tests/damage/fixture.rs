@@ -31,7 +31,7 @@ pub(super) struct Fixture {
     pub(super) volumes: [TempDir; 3],
     /// A copy of the volume, taken earlier during the last time that it was open.
     pub(super) older: TempDir,
-    /// The expected contents after each commit during the last time that the volume was open,
+    /// The expected contents at successive points during the last time that the volume was open,
     /// oldest first.
     pub(super) history: Vec<Expected>,
     pub(super) hard: Hard,
