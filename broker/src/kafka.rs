@@ -64,8 +64,8 @@ type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 pub(crate) struct Kafka {
     service: Service,
     started: Instant,
-    /// On the outside port, for clients that can reach only one address, the node that is presented
-    /// as the only broker.
+    /// The node that the outside port presents as the only broker, for clients that can reach only
+    /// one address. `None` on the regular port.
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
@@ -89,8 +89,9 @@ impl Kafka {
         }
     }
 
-    /// Waits until tokens can be checked, and returns whether they can. Clients give up after an
-    /// authentication or authorization error, but reconnect after a closed connection.
+    /// Waits until tokens can be checked, and returns `false` on a timeout. The caller then closes
+    /// the connection, because clients reconnect after a closed connection but give up after an
+    /// authentication or authorization error.
     async fn can_check_tokens(&self) -> bool {
         tokio::time::timeout(START_WAIT, self.service.await_grants())
             .await
@@ -107,8 +108,8 @@ impl Kafka {
         encryption: Encryption,
         cancel: CancellationToken,
     ) -> anyhow::Result<()> {
-        // Request this feature level now. Until all brokers can read Kafka batches, batches are
-        // converted and large ones are rejected.
+        // Request this feature level now. Until all brokers can read Kafka batches, such batches
+        // must be converted to Pubsub's format, and large ones are rejected.
         self.service.reaches(LARGE_KAFKA_LEVEL);
 
         let mut admission = Admission::new(Port::Kafka);
@@ -171,15 +172,16 @@ impl From<Malformed> for Ended {
 struct Conversation {
     kafka: Kafka,
     cx: Context,
-    /// When the connection is closed unless it has authenticated; `None` once it has, or if it need
-    /// not.
+    /// The deadline by which the connection must authenticate, or be closed. `None` if it has
+    /// authenticated, or if authentication is not required.
     login_deadline: Option<tokio::time::Instant>,
     /// Whether the next frame is a SASL message and not a request.
     expects_raw_sasl: bool,
     /// The client id from the request header.
     client: String,
     /// Used on the outside port only. For each partition, a channel that completes when the latest
-    /// produce has its response. It yields the batch that the producer must resend first, if any.
+    /// append has finished. It yields the failed batch that the producer must resend before any
+    /// later one, if there is such a batch.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
     throttle: Throttle,
@@ -227,8 +229,8 @@ impl Conversation {
         let mut outbox = Outbox::default();
         let mut closed = std::pin::pin!(connection.closed());
 
-        // Requests that are waiting when the broker is cut off would otherwise run into the
-        // client's timeout.
+        // Close the connection when the broker becomes cut off from the coordinators. Pending
+        // requests would otherwise wait until the client's timeout.
         let service = self.kafka.service.clone();
         let mut cut_off = std::pin::pin!(async {
             service.await_lost_coordinators(false).await;
@@ -263,7 +265,9 @@ impl Conversation {
                 {
                     let Some((frame, lease)) = read? else { return Ok(()) };
                     let reply = self.begin(&frame).await?;
-                    // Clients give up after a SASL error, but reconnect after a closed connection.
+                    // Close the connection if the tenant is over its connection quota. Clients
+                    // reconnect after a closed connection, whereas they would give up after a SASL
+                    // error.
                     self.kafka.service.admit_connection(&self.cx).map_err(Ended::OverQuota)?;
                     answers.push_back(self.respond(reply, lease).boxed());
                 }
@@ -385,7 +389,8 @@ fn now(mut to: Writer, write: impl FnOnce(&mut Writer)) -> Answer {
     std::future::ready(Some(to.finish())).boxed()
 }
 
-/// Returns a response that is complete when `written` returns its writer.
+/// Returns a deferred response. The future `written` performs the rest of the request, and yields
+/// the writer that holds the response.
 fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
     written.map(|to| Some(to.finish())).boxed()
 }

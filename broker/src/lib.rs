@@ -210,8 +210,8 @@ impl Shared {
         Ok((task, handle))
     }
 
-    /// Returns a separate set of links. Clients' records, replication and other requests must not
-    /// wait for each other.
+    /// Creates a new set of links with its own connections. Clients' records, replication and other
+    /// requests each use their own set, so that they do not wait for each other.
     fn links(&self, control: &ControlHandle) -> Links {
         Links::new(
             self.me,
@@ -368,8 +368,8 @@ fn spawn_background(
     });
 }
 
-/// Binds the listeners and opens the volume. A corrupt one is replaced if the other brokers hold
-/// all its records.
+/// Binds the listeners and opens the volume. A corrupt volume is replaced with an empty one if the
+/// other brokers hold all its records.
 async fn bind_and_open(
     config: &Config,
     shared: &Shared,

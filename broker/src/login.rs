@@ -15,10 +15,12 @@ use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Keeps an attempt well within a cookie.
+/// The maximum length of the redirect URI, in bytes. It keeps a login attempt well below the size
+/// limit of a cookie.
 const REDIRECT_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// Shorter than the console's timeout, so that the user sees the cause.
+/// The timeout of a request to the token endpoint. It is shorter than the console's timeout, so
+/// that the user sees the cause of the failure.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Any client can cause a request to a provider, so the number of concurrent requests is limited.
 static EXCHANGES: Semaphore = Semaphore::const_new(32);
@@ -40,8 +42,8 @@ pub(crate) enum LoginError {
     Unavailable(String),
 }
 
-/// A login that a browser has started. It needs no signature: it proves only that the same browser
-/// finishes the login.
+/// A login that a browser has started. It needs no signature, because its only purpose is to prove
+/// that the browser that finishes the login is the one that started it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Attempt {
     /// The name of the issuer.
@@ -165,8 +167,8 @@ impl Attempt {
 pub(crate) struct Callback<'a> {
     pub(crate) code: &'a str,
     pub(crate) state: &'a str,
-    /// Sent by providers that follow RFC 9207. It keeps one provider's code from being sent to
-    /// another.
+    /// The issuer's URL, sent by providers that follow RFC 9207. Checking it prevents one
+    /// provider's authorization code from being sent to another provider.
     pub(crate) issuer: Option<&'a str>,
 }
 
@@ -218,7 +220,8 @@ async fn post(provider: &LoginProvider, form: &[(&str, &str)]) -> Result<Vec<u8>
     Ok(body)
 }
 
-/// Reads a token response. An error quotes only its error fields, because the others may be tokens.
+/// Extracts the ID token from a token response. An error message quotes only the response's error
+/// fields, because its other fields may contain tokens.
 fn id_token(body: &[u8]) -> Result<String, LoginError> {
     let response: Value = serde_json::from_slice(body).unwrap_or_default();
     if let Some(token) = response["id_token"].as_str() {

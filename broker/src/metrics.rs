@@ -172,7 +172,7 @@ impl Metrics {
             help,
             &metrics.delayed_cancelled,
         );
-        // The name in 0.2.0, which dashboards may use.
+        // Also register these metrics under their 0.2.0 prefix, which dashboards may still use.
         metrics.register_delayed("pubsub_later");
         metrics
     }
@@ -211,7 +211,7 @@ impl Metrics {
             "Replication requests that failed",
             &self.pushes_failed,
         );
-        // The second is the name in 0.2.0.
+        // `batches_mended` is the name that this metric had in release 0.2.0.
         for name in ["batches_repaired", "batches_mended"] {
             add(
                 to,
@@ -489,7 +489,8 @@ impl Metrics {
     }
 
     fn register_transactions(&mut self) {
-        // A series that first appears with 1 would hide that transaction from `rate`.
+        // Create both series at 0. If a series first appeared with the value 1, Prometheus's `rate`
+        // would miss that first transaction.
         for outcome in ["commit", "abort"] {
             self.transactions
                 .get_or_create(&OutcomeLabel { outcome })

@@ -20,7 +20,7 @@ pub(crate) fn bind(addr: (std::net::IpAddr, u16), name: &str) -> anyhow::Result<
         } else {
             TcpSocket::new_v6()?
         };
-        // Connections of the previous process may still be closing.
+        // Allow binding while connections of the previous process are still closing.
         socket.set_reuseaddr(true)?;
         socket.bind(addr.into())?;
         socket.listen(BACKLOG)

@@ -40,8 +40,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// The total size of all bodies that are being read. A signature can be verified only after its
-/// body has been read, so any client can use this memory.
+/// The maximum total size of the request bodies that are being read. The limit is needed because a
+/// signature can be verified only after the body has been read, so any client can use this memory.
 const UNVERIFIED_BYTES_MAX: usize = 2 * MESSAGES_BYTES_MAX;
 /// Bodies up to this length bypass the budget for unverified bodies, because heartbeats must get
 /// through.
@@ -135,10 +135,11 @@ fn refuse(status: StatusCode, code: &'static str, detail: &str) -> Refusal {
     }
 }
 
-/// Rejects a request that is not signed with the cluster secret before its body is parsed, and one
-/// without a signature header before its body is read. The header is required even without a
-/// secret: a page in a local browser can reach a loopback port, but can't add a header unless the
-/// server allows it first.
+/// Rejects requests that are not signed with the cluster secret. A missing signature header is
+/// rejected before the body is read, and a wrong signature before the body is parsed.
+///
+/// The header is required even if the cluster has no secret. This keeps out web pages in a local
+/// browser, which can reach a loopback port but can't add a header unless the server allows it.
 async fn authenticate(
     State((secret, budget)): State<(Option<Arc<PeerSecret>>, Arc<Semaphore>)>,
     request: Request,
@@ -337,7 +338,8 @@ async fn link(
     answer
 }
 
-/// Another broker checks whether it is still a live member.
+/// Returns this broker's view of the membership, so that the calling broker can check whether it is
+/// still a live member.
 async fn membership(
     State(peers): State<Peers>,
     Query(sender): Query<Sender>,
@@ -348,20 +350,22 @@ async fn membership(
     Ok(axum::Json(local.map(|local| local.membership)).into_response())
 }
 
-/// The program that is about to stop this process asks whether the cluster can do without it.
+/// Returns whether the cluster can do without this broker. The program that is about to stop this
+/// process calls it.
 async fn leave(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: LeaveRequest = serde_json::from_slice(&body)?;
     Ok(axum::Json(peers.leave.ask(request).await).into_response())
 }
 
-/// Another broker is about to be stopped.
+/// Records another broker's notice that it is about to be stopped, and returns this broker's own
+/// intent.
 async fn leaving(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let notice: LeaveNotice = serde_json::from_slice(&body)?;
     check_recipient(&peers, notice.to, notice.cluster)?;
     Ok(axum::Json(peers.leave.heard(notice.from)).into_response())
 }
 
-/// A broker whose volume is corrupt asks whether this broker holds its records.
+/// Reports whether this broker holds the records of the calling broker, whose volume is corrupt.
 async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: CoverageRequest = serde_json::from_slice(&body)?;
     check_recipient(&peers, request.to, Some(request.cluster))?;

@@ -113,7 +113,8 @@ pub(crate) async fn publish(
     let deadline = Instant::now() + wanted.timeout;
     let topic = app.user_topic(&bytes.cx, &name).await?;
     if let Some(partition) = wanted.partition {
-        // If the request was forwarded, the forwarding broker already knows the partition.
+        // If the request was forwarded, the forwarding broker knows that the partition exists. This
+        // broker's image is then merely behind, so return a retryable error.
         let soon = || {
             unavailable(format!(
                 "partition {partition} is new, and this broker has not received its metadata \
@@ -133,7 +134,8 @@ pub(crate) async fn publish(
         .transpose()?;
     let body = read(&bytes.headers, &bytes.body, config)?;
     if let Body::Batch { plain, .. } = &body {
-        // The quota counts the uncompressed size of records.
+        // The quota counts the uncompressed size of records, so also charge the bytes that
+        // decompression added.
         app.charge(
             &bytes.cx,
             &name,
@@ -291,8 +293,8 @@ impl Publish<'_> {
         .into_response())
     }
 
-    /// Publishes NDJSON lines as a stream. Lines that exceed one batch are published as several
-    /// batches, in order but not atomically.
+    /// Publishes the records of an NDJSON body. If they do not fit into one batch, they are
+    /// published as several batches, in order but not atomically.
     async fn lines(&self, lines: Lines<'_>) -> ServiceResult<Response> {
         self.check_places(|holds| lines.all(holds))?;
         self.check_repeatable(lines.batches())?;
@@ -357,8 +359,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Returns the header that restricts the request to one partition, if there is one, and the
-    /// reason.
+    /// If a header restricts the request to a single partition, returns that header's name and the
+    /// reason for the restriction.
     fn tie(&self, idempotent: bool) -> Option<(&'static str, &'static str)> {
         match self.wanted.expected_offset {
             Some(_) => Some((
@@ -373,8 +375,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Rejects a request that is restricted to one partition but does not determine which.
-    /// Round-robin would choose it, and could choose a different one on a retry.
+    /// Rejects a request that must go to a single partition but has neither a partition nor a key.
+    /// The partition would be chosen round-robin, so a retry could go to a different one.
     fn check_place(&self, idempotent: bool, keyed: bool) -> ServiceResult<()> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());
@@ -415,9 +417,9 @@ impl Publish<'_> {
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
-    /// Rejects an idempotent producer's lines if they form more batches than the broker remembers
-    /// per producer. On a retry after a failure, the first batches would be rejected and the last
-    /// ones never stored.
+    /// Rejects an NDJSON body from an idempotent producer if it needs more batches than the broker
+    /// remembers per producer. If such a request failed partway and was retried, its first batches
+    /// would be rejected, and its last batches would never be stored.
     fn check_repeatable(&self, batches: usize) -> ServiceResult<()> {
         if self.producer.is_none() || batches <= PRODUCER_BATCHES_MAX {
             return Ok(());
@@ -434,7 +436,8 @@ impl Publish<'_> {
         ))
     }
 
-    /// Returns the publish for the records after the first `done` of the request.
+    /// Returns the publish state for the remaining records, after the first `done` records of the
+    /// request have been published.
     fn behind(&self, done: usize) -> Self {
         let expected_offset = self
             .wanted

@@ -70,13 +70,15 @@ fn is_probe(route: &str) -> bool {
 }
 
 impl Refusal {
-    /// Discards the request's body and responds. A client that is disconnected while it is still
-    /// writing would see a broken connection, and could not know that nothing was stored.
+    /// Reads and discards the request's body, and then responds. If the connection were closed
+    /// while the client is still sending, the client would see only a broken connection, and could
+    /// not know that nothing was stored.
     pub(super) async fn respond(self, request: Request) -> Response {
         let (head, body) = request.into_parts();
-        // A client that sent `Expect` sends its body only once the server starts reading it.
+        // Do not read the body if the client sent `Expect`, because that client sends its body only
+        // once the server starts reading.
         if !head.headers.contains_key(header::EXPECT) {
-            // A body that is too slow gets the same response.
+            // If the body does not arrive in time, the same response is sent anyway.
             let _ =
                 tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), discard(body)).await;
         }

@@ -1,5 +1,5 @@
-//! The routes of the API. Each handler's annotation gives its method and path, to both the router
-//! and the API description.
+//! The routes of the API. Both the router and the OpenAPI document take each handler's method and
+//! path from its annotation.
 
 use super::serve::App;
 use super::{access, admin, backup, delayed, groups, ops, publish, read, redrive, work};

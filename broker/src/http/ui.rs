@@ -148,9 +148,9 @@ async fn file(
     }
 }
 
-/// Returns the console's URL under the broker's advertised address if the browser used `localhost`.
-/// Other brokers accept the page only from that address, and the page must be able to fail over to
-/// them.
+/// If the browser used `localhost`, returns the console's URL under the broker's advertised
+/// address. The page must be able to fail over to other brokers, and they accept its requests only
+/// if it was loaded from that address.
 fn address_for(headers: &HeaderMap, api_base: &str) -> Option<String> {
     let port = headers
         .get(header::HOST)?
@@ -223,7 +223,8 @@ mod tests {
     use async_compression::tokio::bufread::GzipEncoder;
     use tokio::io::AsyncReadExt;
 
-    /// Leaves space for readable code and for growth, but not for a bundled framework.
+    /// The size limit for the console's compressed files. It allows for readable code and for
+    /// growth, but not for a bundled framework.
     const COMPRESSED_BYTES_MAX: usize = 150_000;
 
     #[tokio::test]

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The bounds of a request's timeout. Clients send 0 when they do not want to wait for a change to
-/// propagate, but they still expect its result.
+/// The bounds of a request's timeout. There is a minimum because clients send 0 when they do not
+/// want to wait for a change to propagate, but still expect the change's result.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The number of topics of a request, and of partitions per topic, that are changed concurrently.
@@ -77,7 +77,7 @@ impl Conversation {
     }
 }
 
-/// A change of one existing partition.
+/// A function that changes one existing partition.
 type PartitionChange<T> =
     for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, Outcome>;
 
@@ -146,7 +146,8 @@ fn partition(topic: &Topic, index: i32) -> Option<(u32, &PartitionEntry)> {
     ))
 }
 
-/// Returns the partitions that the caller may see and for which `select` has a value, by topic.
+/// Returns the value of `select` for each partition that the caller may see, grouped by topic.
+/// Partitions for which `select` returns `None` are omitted.
 fn select_partitions<T>(
     cx: &Context,
     image: &Image,
@@ -176,8 +177,8 @@ fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
     })
 }
 
-/// Returns the code and message for a failed change. `invalid` is the API's code for one that
-/// cannot be made as requested.
+/// Returns the Kafka error code and message for a failed change. `invalid` is the code that this
+/// API uses for a change that cannot be made as requested.
 fn refused(error: &ServiceError, invalid: Code) -> Refused {
     let code = match (error.code(), error.0.status) {
         (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,

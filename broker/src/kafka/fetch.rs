@@ -114,9 +114,11 @@ impl Conversation {
     }
 }
 
-/// Returns one result for each wanted partition. `only_here` is set for clients that can reach
-/// every broker. For the other clients the leader epoch is ignored, because they were not given one
-/// and some treat that as the first epoch.
+/// Returns one result for each wanted partition.
+///
+/// `only_here` is set for clients that can reach every broker, and unset on the outside port. There
+/// the request's leader epoch is ignored. Outside clients are not given leader epochs, and some of
+/// them then send the first epoch instead of none.
 pub(crate) async fn fetched(
     service: &Service,
     cx: &Context,
@@ -181,7 +183,8 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
     };
     let (mut batches, mut bytes, mut end) = (Vec::new(), 0, 0);
     for batch in page.batches.iter().filter(|_| code == Code::None) {
-        // Batches that were compressed for HTTP grow many times larger when they are converted.
+        // Check the size limit again, because batches that were compressed for HTTP grow many times
+        // larger when they are converted.
         if bytes >= cursor.bytes_max.min(*left) {
             break;
         }

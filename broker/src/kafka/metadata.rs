@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How long after its start a broker waits to learn the other brokers' addresses.
+/// The maximum time after startup that a broker waits to learn the other brokers' addresses.
 const LEARN_WITHIN: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -79,8 +79,8 @@ impl Conversation {
 }
 
 impl Kafka {
-    /// Waits, soon after the start, until the Kafka addresses of all live brokers are known: a
-    /// client that learns of only one broker cannot fail over.
+    /// Waits until the Kafka addresses of all live brokers are known, but only shortly after
+    /// startup. A client that learns of only one broker cannot fail over.
     pub(super) async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -99,7 +99,8 @@ impl Kafka {
         let image = self.service.current_image();
         let is_alive = |id: BrokerId| image.as_ref().is_some_and(|image| image.is_alive(id));
         let known = self.service.kafka_addresses();
-        // Clients need at least one broker to send their retry to.
+        // If no known broker is alive, list this one anyway, because clients need at least one
+        // broker to send their retry to.
         let has_live = known.keys().copied().any(is_alive);
         let is_listed = |id| include_fenced || is_alive(id) || (!has_live && id == self.service.id);
         let node = |(id, address): (BrokerId, String)| {
@@ -121,8 +122,9 @@ impl Kafka {
             .collect()
     }
 
-    /// Returns the broker to report as the controller, to which clients send changes. It must be
-    /// one that they can reach. Any broker forwards changes to the real controller.
+    /// Returns the broker to report as the controller. Clients send admin changes to it, so it must
+    /// be a broker that they can reach. It need not be the real controller, because every broker
+    /// forwards changes there.
     pub(super) fn controller_among(&self, nodes: &Nodes) -> i32 {
         let mut choices = self
             .service
@@ -192,8 +194,8 @@ impl Kafka {
                     partition,
                 })
         });
-        // A client that is being disconnected still needs the response, which lists the other
-        // brokers.
+        // If this broker is cut off, this call marks the connection for closing. Ignore the error,
+        // because the client still needs the response to learn of the other brokers.
         let _ = self.service.require_contact(cx, partitions);
 
         let mut metadata = Metadata {

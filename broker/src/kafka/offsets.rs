@@ -16,8 +16,8 @@ use pubsub_core::kafka::requests::{self, ListOffset, OffsetSpec};
 use pubsub_core::record::timestamps::TimeQuery;
 
 impl Conversation {
-    /// Responds with the end offsets of earlier leader epochs, by which consumers detect that
-    /// records they read were truncated.
+    /// Responds with the end offsets of earlier leader epochs. Consumers use them to detect that
+    /// records they have already read were truncated.
     pub(super) fn epoch_ends(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::epoch_ends(request, v)?;
         let wanted = each(wanted, |name, index, epochs| {
@@ -30,8 +30,9 @@ impl Conversation {
                 let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else {
                     return Ok(None);
                 };
-                // Nothing fences a former leader on the outside port, and its "unknown epoch"
-                // response would reset the client's offset.
+                // On the outside port, clients send no current leader epoch, so the request may
+                // reach a former leader. Cap the epoch at that leader's own, because an "unknown
+                // epoch" response would make the client reset its offset.
                 let epoch = if only_here {
                     epoch
                 } else {
@@ -87,7 +88,8 @@ impl Conversation {
 }
 
 /// Returns the result for one partition of a `ListOffsets` request of version `v`. `only_here` is
-/// set for clients that can reach every broker. The other clients know no leader epochs.
+/// set for clients that can reach every broker. It is unset on the outside port, whose clients are
+/// not given leader epochs.
 pub(crate) async fn listed(
     service: &Service,
     cx: &Context,
@@ -121,7 +123,8 @@ async fn look_up(
     only_here: bool,
 ) -> Result<Option<(Offset, Option<i64>, LeaderEpoch)>, Code> {
     let ends = view.ends();
-    // A new leader does not know yet how much its predecessor has delivered (KIP-207).
+    // Until its high watermark has caught up, a new leader does not know how many records the
+    // previous leader delivered to consumers (KIP-207).
     let knows_end = ends.high_watermark >= ends.acked_end;
     match spec {
         OffsetSpec::Earliest if only_here => {

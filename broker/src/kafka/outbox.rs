@@ -37,7 +37,8 @@ impl Outbox {
     ) -> std::io::Result<()> {
         loop {
             writer.write_all_buf(&mut self.piece).await?;
-            // Even an empty piece keeps its response, and the lease, alive.
+            // Drop the written piece. Even when empty, it would keep its response and the memory
+            // lease alive.
             self.piece = Bytes::new();
             let Some(response) = self.responses.front_mut() else {
                 break;

@@ -45,9 +45,10 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     }
 }
 
-/// Returns whether `batch` has arrived ahead of a failed batch of the same producer that must be
-/// resent first. The leader would find a sequence gap. Some clients then restart their sequence,
-/// and resend records that were already stored.
+/// Returns whether `batch` comes after `failed` in the same producer's sequence, so that `failed`
+/// must be resent first. Such a batch must not reach the leader, which would report a sequence gap.
+/// Some clients react to that by restarting their sequence and resending records that were already
+/// stored.
 pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> bool {
     let of_same = |(failed, batch): &(Producer, Producer)| {
         (failed.id, failed.epoch) == (batch.id, batch.epoch)
@@ -72,8 +73,8 @@ impl Conversation {
         let (done, next) = oneshot::channel();
         let before = self.lines.insert(place, next);
 
-        // Spawn a task so that the append also runs for a client that sends nothing more. It may
-        // not expect a response.
+        // Spawn a task so that the append runs even if nothing polls the returned future. The
+        // client may expect no response, and send nothing more.
         let appended = tokio::spawn(async move {
             let failed = match before {
                 Some(before) => before.await.ok().flatten(),
@@ -84,8 +85,8 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // A batch that is rejected because of its sequence or its transaction may never be
-                // resent.
+                // Do not make later batches wait for one that was rejected because of its sequence
+                // or its transaction, because the client might never resend it.
                 let decided = matches!(
                     appended,
                     Ok(_)

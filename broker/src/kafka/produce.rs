@@ -33,9 +33,10 @@ use transactional::{Unverified, Verdict, number_for};
 /// The state that a connection keeps between Produce requests.
 #[derive(Default)]
 pub(super) struct Producing {
-    /// For each partition, the first batch that was rejected as too large. The client splits and
-    /// resends it, and batches that are already in flight must not overtake it. A log that may have
-    /// forgotten the producer would not prevent that.
+    /// For each partition, a producer's first batch (sequence 0) if it was rejected as too large.
+    /// The client splits and resends that batch, and the batches that are already in flight must
+    /// not overtake it. The log cannot enforce that order, because it may have forgotten the
+    /// producer.
     too_large: HashMap<TopicPartition, Producer>,
     unverified: Unverified,
     confirmed: Confirmed,
@@ -43,8 +44,8 @@ pub(super) struct Producing {
 }
 
 impl Producing {
-    /// Returns why a request with `acks=0` failed. It has no response, so only closing the
-    /// connection makes the client refresh its metadata.
+    /// Returns why a request with `acks=0` failed. Such a request has no response, so closing the
+    /// connection is the only way to make the client refresh its metadata.
     pub(super) fn failure(&self) -> Option<&String> {
         self.failure.get()
     }
@@ -270,7 +271,8 @@ impl Kafka {
             };
             refused(code, error.to_string())
         })?;
-        // The quota counts the uncompressed size of records.
+        // The quota counts the uncompressed size of records, so also charge the bytes that
+        // compression saved.
         let saved = sizes.uncompressed_bytes.saturating_sub(records.len());
         self.service
             .charge(cx, topic.name.as_str(), Rate::Publish, saved);
@@ -293,7 +295,7 @@ impl Kafka {
         if self.service.reaches(KAFKA_LEVEL) {
             return Ok(sent);
         }
-        // Convert the batch until every broker can read Kafka's format.
+        // Some brokers cannot read Kafka's batch format yet, so convert the batch to Pubsub's.
         sent.plain_of_kafka(true)
             .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
@@ -329,8 +331,9 @@ fn code_of(error: &AppendError) -> Code {
             Code::NotLeaderOrFollower
         }
         AppendError::NotEnoughReplicas { .. } => Code::NotEnoughReplicas,
-        // Clients treat DUPLICATE_SEQUENCE_NUMBER as success, but an apparent duplicate may have
-        // been overtaken instead of stored.
+        // Do not return DUPLICATE_SEQUENCE_NUMBER, which clients treat as success. A batch that
+        // looks like a duplicate may instead have been overtaken by a later batch, and never
+        // stored.
         AppendError::OutOfOrder { .. } | AppendError::Duplicate => Code::OutOfOrderSequenceNumber,
         AppendError::ProducerFenced { .. } => Code::InvalidProducerEpoch,
         AppendError::NotInTransaction => Code::InvalidTxnState,

@@ -18,7 +18,8 @@ const THROTTLE_MS_MAX: u64 = 20_000;
 /// The maximum time that a connection is muted, in milliseconds.
 const MUTED_MS_MAX: u64 = 24 * 3_600_000;
 
-/// Why a connection is muted, and until when. Cloning shares it.
+/// Records whether a connection is muted, meaning that no requests are read from it, and why and
+/// until when. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Throttle(Arc<Mutex<State>>);
 
@@ -60,12 +61,14 @@ impl Throttle {
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
         if login_deadline.is_none() && !frames.holds_memory() && service.has_tenants() {
-            // Wait for the client first, to detect a disconnect. A client that has left then stops
-            // counting as a connection.
+            // Wait for the start of the next request before sleeping, so that a disconnect is
+            // detected. A client that has disconnected then no longer counts against the connection
+            // quota.
             let Some(api) = frames.next_api().await? else {
                 return Ok(None);
             };
-            // Otherwise a producer could escape its throttle time by reconnecting.
+            // Check the quota before a connection's first Produce request. Otherwise a producer
+            // could escape its throttle time by reconnecting.
             if api == Api::Produce as i16
                 && !std::mem::replace(&mut self.state().has_produced, true)
             {

@@ -211,7 +211,7 @@ async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result
         _ => refused(&error),
     };
     if let Some(id) = topic.id {
-        // The error's own text would reveal the name.
+        // Replace the error's message, which would reveal the topic's name.
         let found = service.topic_to_describe_by_id(cx, id).map_err(|error| {
             (
                 refused(error).0,
@@ -241,8 +241,8 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), Refused> {
     if kind != OF_TOPIC {
-        // kafka-reassign-partitions removes the brokers' throttles after every move, whether or not
-        // there are any.
+        // Accept requests that only delete broker settings. kafka-reassign-partitions removes the
+        // brokers' throttles after every move, whether or not any were set.
         let changes_nothing =
             kind == OF_BROKER && extras.edits.values().all(|edit| *edit == Edit::Delete);
         let why = "only the settings of topics can be changed through Kafka's protocol";
@@ -265,7 +265,8 @@ async fn alter(
     done.map_err(|error| refused(&error))
 }
 
-/// Kafka clients do not see internal topics.
+/// Validates the name of a topic to change. Internal topics are reported as unknown, because they
+/// are hidden from Kafka clients.
 fn changeable(name: &str) -> Result<TopicName, Refused> {
     let valid = TopicName::try_from(name)
         .ok()
@@ -291,7 +292,7 @@ fn refused(error: &ServiceError) -> Refused {
             );
         }
         (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
-        // Everything but the settings was checked before.
+        // The rest of the request was validated earlier, so only the settings can be invalid.
         (ErrorCode::ValidationFailed, _) => Code::InvalidConfig,
         (ErrorCode::Conflict, _) => Code::PolicyViolation,
         (_, 401 | 403) => Code::TopicAuthorizationFailed,

@@ -22,8 +22,8 @@ pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
         }
         // Clients retry a Produce request after this code, and keep their metadata.
         (_, Code::CoordinatorNotAvailable) if api == Api::Produce => Code::NotEnoughReplicas,
-        // This is the only code that is not fatal for a producer: it aborts, and its consumer
-        // rejoins.
+        // `IllegalGeneration` is the only such code that is not fatal for a producer. The producer
+        // aborts the transaction, and its consumer rejoins the group.
         (_, Code::StaleMemberEpoch | Code::RebalanceInProgress) => Code::IllegalGeneration,
         (_, code) => code,
     }

@@ -43,8 +43,8 @@ impl Connection {
             .is_some()
     }
 
-    /// Stops counting the connection against its listener's limit, so that no new connection
-    /// replaces it.
+    /// Stops counting the connection against its listener's limit. The connection can then no
+    /// longer be evicted in favor of a new one.
     pub(crate) fn release_permit(&self) {
         self.0
             .permit
@@ -77,8 +77,8 @@ impl Connection {
         self.0.closed.cancelled().await;
     }
 
-    /// Keeps a clone of a token for as long as the connection exists, so that its owner can count
-    /// connections.
+    /// Keeps a clone of `token` for as long as the connection exists. The token's owner can then
+    /// count its connections from the reference count.
     pub(crate) fn hold(&self, token: &Arc<()>) {
         self.0
             .tokens

@@ -1,5 +1,5 @@
-//! Divides the process's file descriptors among its listeners, so that connections cannot take
-//! those that storage needs.
+//! Divides the process's file descriptors among its listeners, so that connections cannot use up
+//! the descriptors that storage needs.
 
 use crate::net::connection::Connection;
 use prometheus_client::metrics::counter::Counter;
@@ -79,7 +79,8 @@ impl Admission {
             self.report_refusal();
         }
 
-        // The Kafka protocol has no error response for this. Its clients reconnect.
+        // Close a Kafka connection that is over the limit. The Kafka protocol has no error response
+        // for this case, and Kafka clients reconnect.
         if self.port == Port::Kafka {
             return None;
         }
@@ -121,7 +122,8 @@ impl Admission {
     }
 }
 
-/// Counts a connection until it is dropped. Other handles to the connection can outlive its socket.
+/// A guard that counts a connection as open until the guard is dropped. It is separate from
+/// `Connection`, because `Connection` handles can outlive the socket.
 pub(crate) struct Admitted {
     connection: Connection,
     is_counted: bool,
@@ -165,8 +167,8 @@ impl Budget {
         }
     }
 
-    /// The listeners get a quarter of the reserved descriptors. The rest is for storage and
-    /// authenticated peers.
+    /// Returns the number of descriptors reserved for a listener. Together, the listeners get a
+    /// quarter of the reserved descriptors. The rest is for storage and authenticated peers.
     fn reserve_of(&self, port: Port) -> usize {
         match port {
             Port::Peer => self.reserved.div_ceil(8),

@@ -27,9 +27,10 @@ use tower::{Service, ServiceExt};
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long a new connection may stay open without sending anything.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take to send the next request's head. This is longer than clients and
-/// proxies keep idle connections (a minute or two, and ten for load balancers). A client that sends
-/// a request just as the connection is closed can't know its outcome.
+/// How long a client may take to send the next request's head, which also limits how long a
+/// connection may be idle. It is longer than the idle timeouts of clients and proxies (a minute or
+/// two) and of load balancers (ten minutes), so that they close first. If the broker closed a
+/// connection just as a client sent a request, the client could not know the request's outcome.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
 /// The maximum size of a request head, in bytes. The head is buffered before its token can be
 /// checked.
@@ -82,7 +83,8 @@ where
 
                 if encryption.only && !via.encrypted {
                     let refusal = service_fn(async |_: Request<Incoming>| Ok::<_, Infallible>(only_encrypted()));
-                    // A client that does not wait for the error response is rejected all the same.
+                    // Ignore errors. The client is rejected even if it disconnects before it
+                    // receives the error response.
                     let _ = builder.serve_connection(TokioIo::new(stream), refusal).await;
                 } else {
                     serve_connection(&builder, (stream, via), service, handle, &cancel).await;
@@ -158,8 +160,8 @@ pub(crate) async fn accept(
                     continue;
                 };
 
-                // Small responses must not wait for more bytes. A socket that rejects the option is
-                // only slower.
+                // Disable Nagle's algorithm, so that small responses are sent immediately. If that
+                // fails, the connection is only slower.
                 let _ = stream.set_nodelay(true);
                 #[cfg(target_os = "linux")]
                 limit_stalled_client(&stream);

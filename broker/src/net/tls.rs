@@ -60,7 +60,8 @@ impl Encryption {
     }
 
     fn offer(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        // Only processes of the cluster accept nothing but a raw public key.
+        // Processes of the cluster are the only clients that accept a raw public key and no other
+        // certificate type.
         if hello.server_cert_types() == Some(&[CertificateType::RawPublicKey]) {
             return self.cluster.as_ref().map(PeerTls::server);
         }

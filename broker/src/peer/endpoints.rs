@@ -1,9 +1,10 @@
 //! The address of every broker, merged from all sources: the image, discovery, configuration and
-//! gossip. Until one of them has an address, the image that this volume last accepted is used.
+//! gossip. Until one of these sources has a broker's address, it comes from the last image that was
+//! stored on this volume.
 //!
-//! The image takes precedence, unless discovery has seen a newer start of the same volume, whose
-//! new addresses can't be in an image before it has registered. Only the image can remove a broker
-//! (D1).
+//! The image takes precedence, unless discovery reports that the broker has restarted with the same
+//! volume since then. A restarted broker's new addresses can't be in an image until it has
+//! registered. Only the image can remove a broker (D1).
 
 use pubsub_core::control::gossip::GossipEntry;
 use pubsub_core::control::image::{BrokerEntry, Image};
@@ -39,8 +40,8 @@ struct Sources {
     /// Addresses from before this process started. If all brokers restart without discovery, these
     /// are their only way to find each other.
     remembered: BTreeMap<BrokerId, Endpoint>,
-    /// The last volume and boot number of each forgotten broker, which discovery keeps listing
-    /// until it restarts.
+    /// The last volume and boot number of each forgotten broker. They are used to ignore its stale
+    /// entry, which the discovery service keeps listing until that service restarts.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
 }
 
@@ -88,9 +89,9 @@ impl Endpoints {
         self.write().remembered = entries.collect();
     }
 
-    /// Merges entries from discovery. Of two entries for one volume, the one from the later start
-    /// is kept. The number and length of entries are limited to what a discovery process stores,
-    /// because its responses are not signed.
+    /// Merges entries from discovery. If two entries have the same volume, the one with the higher
+    /// boot number is kept. Discovery's responses are not signed, so the number and length of
+    /// entries are limited to what a real discovery process would store.
     pub(crate) fn learn_discovery(&self, brokers: &[DiscoveryEndpoint]) {
         let mut sources = self.write();
         for entry in brokers {

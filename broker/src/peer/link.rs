@@ -29,8 +29,8 @@ const OWED_MAX: usize = 100_000;
 /// An idle connection is closed after this many seconds, before any network device on the path
 /// drops it.
 const IDLE_SECONDS: u32 = 30;
-/// A broker with outstanding requests is pinged after each second of silence. The connection is
-/// closed after this many.
+/// The number of seconds of silence after which a connection with outstanding requests is closed.
+/// Until then, the peer is pinged once per second.
 const SILENT_SECONDS: u32 = 4;
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
@@ -288,8 +288,8 @@ impl Owed {
     fn send(&mut self, arrived: &mut Vec<Asked>, groups: &mut Groups, out: &mut BytesMut) {
         let mut start = Groups::begin(out);
         for Asked { kind, parts, reply } in arrived.drain(..) {
-            // A caller that gave up before its request was sent may retry, and the request must not
-            // be applied twice.
+            // Skip a request whose caller has already given up. That caller may retry, and the
+            // request must not be applied twice.
             if reply.is_closed() {
                 continue;
             }
@@ -370,8 +370,8 @@ async fn converse(
                 if count == 0 {
                     return;
                 }
-                // Yield so that more requests can join this write. Replication has only one request
-                // in flight, so none could join it.
+                // Yield so that more requests can join this write. Do not yield for replication,
+                // which has only one request in flight at a time.
                 if arrived[0].kind != Kind::Replicate {
                     tokio::task::yield_now().await;
                 }

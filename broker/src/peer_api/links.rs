@@ -36,8 +36,8 @@ use tokio_util::task::TaskTracker;
 /// are rejected, and can be retried.
 const AT_WORK_MAX: usize = 16_384;
 const AT_WORK_BYTES_MAX: usize = 64 << 20;
-/// How long a forwarded append waits for an image in which this broker leads. The sender may have
-/// received that image first.
+/// How long a forwarded append waits for an image that makes this broker the leader. The forwarding
+/// broker may have received that image earlier than this one.
 const IMAGE_WAIT: Duration = Duration::from_millis(150);
 /// The timeout for a link on which nothing arrives. The sender closes idle links itself, so a
 /// working link is never silent for this long.
@@ -66,8 +66,8 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    /// Moves the connection off the peer listener's thread, where heartbeats must not wait for
-    /// records, and serves it.
+    /// Moves the connection to `runtime` and serves it there. It must leave the peer listener's
+    /// thread, so that heartbeats do not wait behind records.
     pub(crate) async fn move_to(
         self,
         runtime: tokio::runtime::Handle,
@@ -204,7 +204,8 @@ impl Accepted {
                 let (led, topic) = serde_json::from_slice(&body)?;
                 serde_json::to_vec(&broker.inner.delayed.waiting_for(led, topic).await)?
             }
-            // The sender can't parse an empty response, and so looks for the leader again.
+            // Reject with an empty response. The sender can't parse it, and reacts by looking up
+            // the leader again.
             Kind::Kafka if refused => Vec::new(),
             Kind::Kafka => {
                 Box::pin(compat::fetch::serve(

@@ -1,4 +1,4 @@
-//! Bodies of publishes: JSON, lines, raw bytes, batches.
+//! Parses the body of a publish request: JSON, NDJSON, raw bytes or a binary batch.
 
 use crate::http::publish::json::{JsonBody, NewRecord, check_batch, excess, read_json};
 use crate::http::publish::lines::Lines;
@@ -26,7 +26,7 @@ pub(super) enum Body<'a> {
     One(NewRecord<'a>),
     /// Several records, published atomically per partition.
     Many(Vec<NewRecord<'a>>),
-    /// Several records, published as a stream.
+    /// Records from an NDJSON body, published in order as one or more batches.
     Lines(Lines<'a>),
     /// A binary batch that the client encoded.
     Batch {
@@ -127,8 +127,8 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
 
-/// Reads a body by its media type. A record limit below the default is left to
-/// [`Body::check_sizes`].
+/// Parses a body according to its media type. If the topic's record size limit is lower than the
+/// default, the caller must enforce it with [`Body::check_sizes`].
 ///
 /// # Errors
 /// 415, 422 or 413; nothing was published.

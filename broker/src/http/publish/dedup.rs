@@ -48,8 +48,8 @@ fn invalid(msg: &str) -> ServiceError {
     ServiceError::field("value_error", &["header", IDEMPOTENCY_KEY_HEADER], msg)
 }
 
-/// Adds to a fingerprint everything that determines what is stored and how it is split into
-/// batches.
+/// Adds to a request's fingerprint every input that affects the stored records, or how they are
+/// split into batches.
 pub(super) fn describe(print: &mut Fingerprint, wanted: &PublishOptions, body: &Body<'_>) {
     print.property("partition", wanted.partition);
     match wanted.schedule {

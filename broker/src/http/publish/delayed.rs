@@ -34,7 +34,8 @@ struct DelayTarget {
 struct Stored {
     /// When the last of the records are due, in milliseconds since the Unix epoch.
     due_ms: i64,
-    /// Whether all had been stored before, with the same idempotency key.
+    /// Whether all of the records had already been stored by an earlier request with the same
+    /// idempotency key.
     duplicate: bool,
 }
 
@@ -107,8 +108,8 @@ impl Publish<'_> {
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
 
-    /// Returns the destination in the internal topic. The first request makes the cluster create
-    /// that topic, and waits for it.
+    /// Returns the destination in the internal topic. If that topic does not exist yet, has the
+    /// cluster create it and waits until it exists.
     async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;

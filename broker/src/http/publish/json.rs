@@ -233,8 +233,9 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 }
                 other => {
                     map.next_value::<IgnoredAny>()?;
-                    // Ignore the position fields of records that were read and are being
-                    // republished, and the names with an underscore that libraries add.
+                    // Two kinds of unknown field are ignored: the position fields, so that a record
+                    // that was read can be republished as it is, and names that start with an
+                    // underscore, which some libraries add.
                     if !matches!(other, "partition" | "offset" | "ts_ms") && !other.starts_with('_')
                     {
                         fields.unknown.get_or_insert(name);

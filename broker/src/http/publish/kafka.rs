@@ -1,5 +1,5 @@
-//! Copies of Kafka records: those with a `kafka` field are stored as Kafka batches, so that both
-//! protocols see the original.
+//! Publishes copies of Kafka records. A record with a `kafka` field is stored in a Kafka batch, so
+//! that both HTTP and Kafka readers see it as it originally was.
 
 use super::Publish;
 use super::body::Body;
@@ -9,10 +9,12 @@ use pubsub_core::record::{Batch, BatchError, KAFKA_LEVEL};
 use pubsub_core::wire::error::ErrorCode;
 
 impl Publish<'_> {
-    /// Checks that the copies of Kafka records in a body can be stored as such.
+    /// Checks that the records with a `kafka` field, if the body has any, can be stored in Kafka
+    /// batches.
     ///
     /// # Errors
-    /// 422 with a delay, 503 while some brokers cannot store Kafka batches. Nothing was published.
+    /// 422 if the publish is delayed, and 503 while some brokers cannot store Kafka batches.
+    /// Nothing was published.
     pub(super) async fn allow_kafka_form(&self, body: &Body<'_>) -> ServiceResult<()> {
         let has_any = match body {
             Body::One(record) => record.kafka.is_some(),
@@ -38,11 +40,11 @@ impl Publish<'_> {
     }
 }
 
-/// Returns the batch of these records as a Kafka batch if they are copies of Kafka records, and
-/// otherwise unchanged.
+/// Converts `plain` into a Kafka batch if its `records` have a `kafka` field, and otherwise returns
+/// it unchanged.
 ///
 /// # Errors
-/// 422 if only some of them are, 413 if the Kafka batch is too large.
+/// 422 if only some of the records have that field, and 413 if the Kafka batch is too large.
 pub(super) fn in_form<'a>(
     plain: Batch,
     records: impl IntoIterator<Item = &'a NewRecord<'a>>,

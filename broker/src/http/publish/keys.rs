@@ -1,5 +1,6 @@
-//! Topics with the `murmur2` partitioner reject a key in the wrong partition, because older clients
-//! choose partitions with a different hash.
+//! Checks that a record's key belongs to the partition that it is sent to. Topics with the
+//! `murmur2` partitioner need this check, because older clients choose partitions with a different
+//! hash.
 
 use super::body::Body;
 use super::json::NewRecord;
@@ -8,8 +9,8 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::dedup::Layout;
 
-/// Returns the partition that all records go to, if there is one. The keys of a binary batch select
-/// it unless the request does.
+/// Returns the single partition that all records go to, or `None` if each record is placed
+/// separately. If the request names no partition, the keys of a binary batch determine it.
 ///
 /// # Errors
 /// 422 if a key belongs to another partition. Nothing was published.
@@ -20,7 +21,8 @@ pub(super) fn checked_partition(
     body: &Body<'_>,
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
-    // A client that uses the right hash may not know of added partitions yet, as with Kafka.
+    // Trust a client that declares the topic's partitioner. Its choice may differ from the broker's
+    // because it does not know of newly added partitions yet, which Kafka also allows.
     if partitioner.is_default()
         || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
     {

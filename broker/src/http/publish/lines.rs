@@ -31,7 +31,8 @@ impl<'a> Lines<'a> {
     /// No part of the body is published.
     pub(crate) fn read(body: &'a [u8], most: usize) -> ServiceResult<Self> {
         let body = without_mark(body);
-        // Old programs end lines with a carriage return alone, which JSON has nowhere else.
+        // Some old programs end lines with only a carriage return. It is safe to split on that
+        // byte, because a JSON string cannot contain it unescaped.
         let end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut lines = Self {
             end,

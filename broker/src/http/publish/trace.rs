@@ -25,8 +25,8 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    /// Returns the context of a request, if it has a valid one and there is memory to copy it into
-    /// every record.
+    /// Returns the trace context of a request. Returns `None` if the request has no valid context,
+    /// or if there is not enough memory to copy it into every record.
     pub(super) fn of(headers: &HeaderMap, body: &Body<'_>, memory: &Memory) -> Option<Self> {
         let trace = Self::read(headers)?;
         let records = match body {
@@ -67,8 +67,8 @@ impl Trace {
     /// Returns a plain batch with the context in its records. Returns `None` if that would add
     /// nothing, or make the batch too large.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
-        // Use the limits for delayed records, which are the lowest. An ordinary batch must not
-        // become a large one, which older clients reject.
+        // Use the batch size limits for delayed records, which are the lowest. A batch of ordinary
+        // size must not grow into a large batch, because older clients reject those.
         let bytes_max = if plain.is_large() {
             DELAY_LARGE_BATCH_BYTES_MAX
         } else {

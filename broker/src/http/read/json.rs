@@ -47,8 +47,9 @@ pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layo
     out.extend_from_slice(b",\"value\":");
     match record.kind {
         ValueKind::None => out.extend_from_slice(b"null"),
-        // Older brokers store and forward invalid JSON from Kafka clients as JSON values. One such
-        // value would make the whole page unparsable.
+        // Older brokers may store and forward a Kafka client's invalid JSON as if it were a JSON
+        // value. Write it as a string, because one such value would make the whole response
+        // unparsable.
         ValueKind::Json if check_json_text(record.value).is_err() => {
             write_value(out, String::from_utf8_lossy(record.value));
         }

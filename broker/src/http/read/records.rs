@@ -56,7 +56,8 @@ fn accepts_large(headers: &HeaderMap) -> bool {
         .contains(LARGE_BATCH_MEDIA_TYPE)
 }
 
-/// Ends a page before its first large batch, which the client would treat as corrupt.
+/// Truncates a page before its first large batch, for a client that does not accept large batches
+/// and would treat them as corrupt.
 ///
 /// # Errors
 /// 413 if the page starts with a large batch.
@@ -188,8 +189,9 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     })
 }
 
-/// Returns the response, and the size in bytes of the records that it contains as JSON. Whole
-/// batches were already counted when they were read.
+/// Returns the response, and the size in bytes of the records that it contains as JSON, which
+/// counts against the read quota. For binary batches that size is 0, because they were already
+/// counted when they were read.
 fn respond(
     topic: &Topic,
     cursor: Cursor,

@@ -1,9 +1,9 @@
 //! Streams a topic live as server-sent events: `GET /topics/{topic}/stream`, and `/records` for
 //! clients that accept events.
 //!
-//! A group's stream is a polling member: it joins, renews its membership and commits as
-//! long-polling consumers do. Any broker can serve it by reading from local or remote replicas, so
-//! a client can resume on any other broker.
+//! A stream that reads for a group acts like a long-polling member of that group: it joins, renews
+//! its membership and commits offsets. Any broker can serve a stream by reading from local or
+//! remote replicas, so a client can resume on any other broker.
 
 mod write;
 
@@ -91,7 +91,8 @@ async fn answer(app: App, name: String, call: Call) -> ServiceResult<Response> {
     if let Some(partition) = wanted.only {
         topic.partition(partition)?;
     }
-    // A HEAD request must not fence the member whose stream is open.
+    // A HEAD request must not join the group, because that would fence an open stream with the same
+    // consumer name.
     if call.method == Method::HEAD {
         return Ok(events(Body::empty()));
     }
@@ -206,8 +207,8 @@ async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
 /// Reads `Last-Event-ID`.
 ///
 /// # Errors
-/// 422 if it is not a valid event id. A client that silently started elsewhere would miss records
-/// or get them twice.
+/// 422 if it is not a valid event id. Ignoring an invalid id would start the stream at another
+/// position, and the client would miss records or get them twice.
 fn resumed(headers: &HeaderMap) -> ServiceResult<Option<EventId>> {
     let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) else {
         return Ok(None);

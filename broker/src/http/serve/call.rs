@@ -60,7 +60,7 @@ pub(crate) struct Whole {
     /// The request context, including the principal.
     pub(crate) cx: Context,
     pub(crate) body: Bytes,
-    /// The memory of the body, released with the request.
+    /// The memory reservation for the body. It is released when the request is dropped.
     pub(crate) _lease: RequestLease,
 }
 
@@ -103,13 +103,14 @@ impl Call {
     /// Splits a request into its parts. Its body will be charged to `memory`.
     pub(crate) fn of(request: Request, memory: &Memory) -> Self {
         let (mut head, body) = request.into_parts();
-        // A request that nothing has authenticated has no permissions.
+        // If no middleware has authenticated the request, it gets a context without any
+        // permissions.
         let cx =
             head.extensions
                 .remove()
                 .unwrap_or(Context::new(Principal::Undecided, "http", None));
-        // Under a nested router the URI lacks its `/v1` prefix. Forwarded requests don't need it,
-        // because the routes are the same.
+        // Under a nested router the URI lacks its `/v1` prefix. That is harmless if the request is
+        // forwarded, because the same routes exist without the prefix.
         Self {
             method: head.method,
             uri: head.uri,
@@ -239,8 +240,9 @@ enum Gathered {
     NoRoom,
 }
 
-/// Collects a body. Part of a rejected body is still read and discarded, because a client that is
-/// disconnected while it is writing would see a broken connection instead of the response.
+/// Collects a body. If the body is rejected, a limited amount of it is still read and discarded.
+/// Otherwise a client that is still sending would see a broken connection instead of the error
+/// response.
 async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Error> {
     let (mut whole, mut lease) = (BytesMut::new(), RequestLease::default());
     let (mut length, mut refused) = (0, None);

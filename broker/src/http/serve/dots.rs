@@ -1,11 +1,11 @@
-//! The names `.` and `..` in paths. URL libraries remove such segments, even percent-encoded ones,
-//! so clients send them with a prefix.
+//! Supports the names `.` and `..` in paths. URL libraries remove such segments, even
+//! percent-encoded ones, so clients send them with a prefix.
 
 use http::Uri;
 use pubsub_core::wire::client::DOT_NAME_PREFIX;
 
-/// Replaces prefixed names by their plain percent-encoding, which routes, authorization and older
-/// brokers all understand.
+/// Replaces each prefixed `.` or `..` segment with its plain percent-encoding. That is the form
+/// that the router, the authorization checks and older brokers understand.
 pub(crate) fn unescape(uri: &mut Uri) {
     if !uri.path().contains('%') {
         return;

@@ -26,7 +26,8 @@ pub(crate) fn leased(lease: Lease, media: &'static str, body: Vec<u8>) -> Respon
     response
 }
 
-/// Returns the length of a response that is large and has no lease, such as a list of many topics.
+/// Returns the length of a response if it is large and holds no memory lease, such as a list of
+/// many topics. Otherwise returns `None`.
 pub(crate) fn unleased_bytes(response: &Response) -> Option<usize> {
     let length = usize::try_from(response.body().size_hint().exact()?).ok()?;
     (length > PIECE_BYTES && response.extensions().get::<HasLease>().is_none()).then_some(length)

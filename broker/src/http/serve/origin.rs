@@ -2,9 +2,10 @@
 //! `PUBSUB_CORS_ORIGINS` lists that origin. CORS alone does not ensure this: it only hides
 //! responses, and browsers send form-like requests without a preflight.
 //!
-//! Pages can't set `Origin`, `Host` or `Sec-Fetch-Site`. They can set headers beyond those of a
-//! form only if the broker allows it, which it does only for listed origins and other brokers. So
-//! the headers that proxies add can be trusted. Requests between brokers have no `Origin`.
+//! A page can't set `Origin`, `Host` or `Sec-Fetch-Site`. It can set custom headers only if the
+//! broker's preflight response allows them, and the broker allows them only for listed origins and
+//! for the pages of other brokers. A foreign page therefore cannot forge the headers that proxies
+//! add, so they can be trusted. Requests between brokers have no `Origin`.
 
 mod brokers;
 
@@ -187,8 +188,9 @@ mod tests {
         .allow(&Uri::from_static("/admin/topics"), &pairs.collect())
     }
 
-    /// The headers of a page's request, whether it may make changes on a broker that other machines
-    /// can reach, and whether it may on a loopback-only broker.
+    /// A test case: the headers of a page's request, whether the request may make changes on a
+    /// broker that other machines can reach, and whether it may make changes on a loopback-only
+    /// broker.
     type Case = (&'static [(&'static str, &'static str)], bool, bool);
 
     #[test]
@@ -303,8 +305,8 @@ mod tests {
                 true,
                 true,
             ),
-            // A name that resolves to this machine may be an attacker's, unless it is the broker's
-            // own.
+            // On a loopback-only broker, a host name other than the broker's own may come from a
+            // DNS rebinding attack.
             (&[("origin", EVIL), ("host", "evil.example")], true, false),
             (
                 &[

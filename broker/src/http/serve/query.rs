@@ -54,7 +54,8 @@ impl<'a> Query<'a> {
             .map(|(name, value)| (name.as_ref(), value.as_ref()))
     }
 
-    /// Returns a parameter's text; an empty one counts as not given. The last of several wins.
+    /// Returns a parameter's value, or `None` if it is missing or empty. If the parameter is
+    /// repeated, the last value is used.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let pair = self.pairs.iter().rev().find(|(key, _)| key == name);
         pair.map(|(_, value)| value.as_ref())
@@ -119,8 +120,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns the value of the choice that a parameter names. For any other text, records an error
-    /// with `msg`.
+    /// Returns the value that `choices` maps the parameter's text to. If the text is not in
+    /// `choices`, records an error with `msg`.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         name: &str,

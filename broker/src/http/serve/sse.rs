@@ -17,7 +17,7 @@ pub(crate) fn events(body: Body) -> Response {
             HeaderValue::from_static("text/event-stream"),
         ),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // Proxies that buffer responses would delay events.
+        // Disable buffering in proxies, which would delay events.
         (
             header::HeaderName::from_static("x-accel-buffering"),
             HeaderValue::from_static("no"),

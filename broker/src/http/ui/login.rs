@@ -48,8 +48,9 @@ async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> Servic
     Ok(([(SET_COOKIE, cookie)], Json(json!({ "url": url }))).into_response())
 }
 
-/// Completes a login. The page calls this route itself, because the provider's redirect would
-/// arrive without `SameSite=Strict` cookies.
+/// Completes a login. The console page calls this route after the provider has redirected to the
+/// page. The provider cannot redirect here directly, because that request would arrive without the
+/// `SameSite=Strict` cookies.
 async fn finish(
     State(app): State<App>,
     route: MatchedPath,

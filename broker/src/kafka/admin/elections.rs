@@ -100,7 +100,8 @@ fn elect<'a>(
             .change(topic, change)
             .await
             .map_err(|error| refused(&error, unavailable))?;
-        // The controller skips a partition whose preferred replica cannot lead.
+        // The controller silently skips a partition whose preferred replica cannot lead, so check
+        // whether the election took place.
         match image.partition(TopicPartition {
             topic: topic.id,
             partition,

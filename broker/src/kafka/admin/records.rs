@@ -27,7 +27,8 @@ impl Admin {
         &self,
         (name, partitions): OfTopic<Option<Offset>>,
     ) -> OfTopic<Result<Offset, Code>> {
-        // A negative index becomes one that no topic has.
+        // The cast turns a negative index into a huge one, which is then reported as an unknown
+        // partition.
         let wanted = partitions
             .iter()
             .map(|(index, before)| (index.cast_unsigned(), *before))

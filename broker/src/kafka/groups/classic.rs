@@ -56,8 +56,9 @@ impl Conversation {
                 "",
             );
         };
-        // The client keeps its id even if the response to its join is lost. Older clients do not
-        // understand this error.
+        // Assign the member id before the actual join, so that the client keeps its id even if the
+        // response to that join is lost. Clients before version 4 do not understand
+        // `MemberIdRequired`.
         if asked.member.is_empty() && asked.instance.is_none() && v >= 4 {
             *self.member.issued() = Some(id.clone());
             return refuse(to, Code::MemberIdRequired, id.as_str());
@@ -135,9 +136,9 @@ impl Conversation {
         let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
         Ok(deferred(async move {
             let code = match outcome(service.heartbeat(&cx, &member).await) {
-                // librdkafka ignores an authorization error here, and keeps reading until its
-                // session ends. After `UnknownMemberId` it releases its partitions, and is rejected
-                // when it rejoins.
+                // librdkafka ignores an authorization error in a heartbeat response, and keeps
+                // reading until its session ends. Return `UnknownMemberId` instead, which makes it
+                // release its partitions. It is then rejected when it tries to rejoin.
                 Code::GroupAuthorizationFailed
                     if state.has_been_member.swap(false, Ordering::Relaxed) =>
                 {
@@ -190,8 +191,9 @@ impl Conversation {
     }
 }
 
-/// Joins with assignment by the coordinator or by a member, depending on the member's assignor. A
-/// group that already has members keeps its mode, if the new member supports it.
+/// Joins a group in one of two modes: either the coordinator or a member assigns the partitions.
+/// The joining member's assignor selects the mode. If the group already has members, it keeps its
+/// mode, provided that the new member supports it.
 async fn join_either(
     service: &Service,
     cx: &Context,

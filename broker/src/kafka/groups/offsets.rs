@@ -91,10 +91,11 @@ pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> P
     places.iter().map(of_topic).collect()
 }
 
-/// Returns a group's committed offsets. With `stable`, an offset that an incomplete transaction has
-/// committed is an error, which the client retries.
+/// Returns a group's committed offsets. With `stable`, a partition gets a retryable error if an
+/// incomplete transaction has a pending offset for it.
 async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool) -> Positions {
-    // Version 1 has no error code for the group, and a missing partition would read as "no offset".
+    // Repeat a group-level error for every partition. Version 1 has no error code for the group,
+    // and clients would take an omitted partition to mean "no offset".
     let refused = |code| {
         let failed = |indices: &[i32]| indices.iter().map(|index| (*index, Err(code))).collect();
         let topics = asked

@@ -13,16 +13,17 @@ use pubsub_core::record::Producer;
 use pubsub_core::record::transaction::TransactionNumber;
 use std::collections::HashMap;
 
-/// Batches that could not be verified, and that the client will resend. Later batches in flight
-/// must not overtake them. After a change of leader, the client may have resent them to another
-/// broker.
+/// For each partition, the batch that could not be verified and that the client will resend. Later
+/// batches in flight must not overtake it. An entry applies only in its leader epoch, because after
+/// a leader change the client may have resent the batch to another broker.
 pub(super) type Unverified = HashMap<TopicPartition, (LeaderEpoch, Producer)>;
 
 /// The partitions that a request's transactional batches may be appended to, or the reason why none
 /// is accepted.
 pub(super) type Verdict = Result<Verified, Produced>;
 
-/// Returns the number, if any, that a transactional batch must carry to its leader.
+/// Returns the transaction number, if any, that must be sent to the leader with a transactional
+/// batch.
 pub(super) fn number_for(
     verdict: &Verdict,
     at: TopicPartition,

@@ -34,7 +34,8 @@ impl Conversation {
             let listed = async {
                 let pattern = asked.pattern.as_deref().map(whole_names).transpose();
                 let pattern = pattern.map_err(|_| Code::InvalidRegularExpression)?;
-                // After any other code, Java's admin client gives up on this broker.
+                // Report failures as `CoordinatorLoadInProgress`. After any other code, Java's
+                // admin client gives up on this broker.
                 let listed = service.list_transactions(&cx, all).await;
                 let mut listed = listed.map_err(|_| Code::CoordinatorLoadInProgress)?;
                 listed.retain(|(id, _)| {
@@ -143,7 +144,8 @@ async fn describe(service: &Service, cx: &Context, id: &str) -> Result<Described
 
 fn abort_code(error: &ServiceError) -> Code {
     match error.code() {
-        // It is the only authorization error that clients expect here.
+        // `ClusterAuthorizationFailed` is the only authorization error that clients expect for this
+        // request.
         ErrorCode::Unauthenticated | ErrorCode::Forbidden => Code::ClusterAuthorizationFailed,
         ErrorCode::Conflict => Code::InvalidTxnState,
         ErrorCode::ProducerFenced => Code::InvalidProducerEpoch,

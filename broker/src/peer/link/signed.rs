@@ -18,14 +18,16 @@ const HEAD_BYTES: usize = LENGTH_BYTES + SIGNATURE_BYTES;
 /// A group ends with the first frame that makes it exceed this size.
 pub(super) const GROUP_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MAX: usize = GROUP_BYTES + LINK_BODY_BYTES_MAX + HEAD_BYTES;
-/// The method in link signatures. No HTTP request is signed with it.
+/// The method name used in link signatures. It differs from every HTTP method, so no HTTP request
+/// is signed with it.
 const METHOD: &str = "LINK";
 const METHOD_IN_TLS: &str = "LINK-TLS";
 
 /// The signing state of one end of a link.
 pub(crate) struct Groups {
     key: Option<PeerSecret>,
-    /// The key for a first group whose signature authenticates all later groups.
+    /// The key that signs the first group on a TLS link. Later groups on that link need no
+    /// signature.
     once: Option<PeerSecret>,
     count: u64,
 }
@@ -44,8 +46,9 @@ pub(crate) fn session_of<Side>(connection: &rustls::ConnectionCommon<Side>) -> O
 }
 
 impl Groups {
-    /// Derives the keys from the challenge. Without a secret nothing is signed. With a `session`, a
-    /// sender signs only its first group, and a receiver accepts that.
+    /// Derives the keys from the challenge. Without a secret, nothing is signed. With a TLS
+    /// `session`, a sender signs only its first group, and a receiver then accepts the later groups
+    /// unsigned.
     pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str, session: Option<&str>) -> Self {
         let once = secret.zip(session).map(|(secret, session)| {
             secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}"))
@@ -223,7 +226,8 @@ mod tests {
             &b"two"[..]
         );
 
-        // A sender of the previous release signs every group, and must continue to do so.
+        // A sender of the previous release signs every group. The receiver must then keep requiring
+        // a signature on every group.
         let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
         assert!(
             receiver

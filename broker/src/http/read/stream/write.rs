@@ -14,8 +14,9 @@ use std::io::Write;
 
 /// How long a client waits before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 500;
-/// The reconnect delay for a client that was fenced by another with the same name. It is longer
-/// because the two would otherwise displace each other constantly.
+/// The reconnect delay, in milliseconds, for a client that was fenced by another client with the
+/// same name. It is longer than usual because the two clients would otherwise displace each other
+/// constantly.
 const RETRY_FENCED_MS: u32 = 5_000;
 
 /// Writes an event.
@@ -35,8 +36,9 @@ fn id_line(stream: &Stream) -> String {
     }
 }
 
-/// Sends the client's position and reconnect delay without an event. If the connection breaks
-/// before the first record, the client then misses nothing.
+/// Returns a message that sets the client's last event id and reconnect delay, but contains no
+/// event. It lets the client resume without missing anything if the connection breaks before the
+/// first record.
 pub(super) fn place_mark(stream: &Stream) -> Vec<u8> {
     format!("retry: {RETRY_MS}\n{}\n", id_line(stream)).into_bytes()
 }

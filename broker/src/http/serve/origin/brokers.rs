@@ -1,16 +1,17 @@
-//! Requests from pages that another broker of this cluster serves. The console fails over to any
-//! broker when the one that served it is down. To a browser, each broker is a separate origin (with
-//! `pubsub local`, another port on this machine).
+//! Requests from pages that another broker of this cluster serves. The console fails over to
+//! another broker when the broker that served it is down. To a browser, each broker is a separate
+//! origin (with `pubsub local`, another port on this machine).
 //!
-//! Such a page may read responses and make changes, like the broker's own page, if both brokers are
-//! at their addresses in the committed metadata. Anyone who can get an address into the metadata
-//! runs a broker, and needs no page to do harm. Addresses from discovery or gossip are not enough.
-//! Three cases remain foreign:
-//! - an address with a path, because other programs share its origin;
-//! - a request that reached this broker under a name other than its own (a forwarded port, or a
-//!   foreign name);
-//! - this broker's own address, because the browser itself reports whether that page has the same
-//!   origin.
+//! Such a page may read responses and make changes, like this broker's own page. The page's origin
+//! and the request's host must both be broker addresses from the committed metadata. This is safe
+//! because only someone who runs a broker can put an address into the metadata, and that person
+//! needs no web page to do harm. Addresses from discovery or gossip are not trusted. The exemption
+//! does not apply in three cases:
+//! - The other broker's address has a path, because other programs then share its origin.
+//! - The request reached this broker under a name other than its own, such as a forwarded port or a
+//!   foreign name.
+//! - The origin is this broker's own address, because the browser itself reports whether that page
+//!   has the same origin.
 
 use super::{Origins, fits};
 use axum::extract::Request;
@@ -19,15 +20,16 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use pubsub_core::wire::client::{BROKER_HEADER, REQUEST_ID_HEADER};
 
-/// The headers and methods that preflight responses allow, because the console uses more than a
-/// form can.
+/// The headers and methods that preflight responses allow. The console needs more than browsers
+/// permit without a preflight.
 const HEADERS_TAKEN: &str = "content-type, last-event-id";
 const METHODS_TAKEN: &str = "GET, POST, PATCH, DELETE";
 /// How long browsers may cache a preflight response, in seconds.
 const REMEMBERED_SECONDS: &str = "600";
 
 impl Origins {
-    /// Returns whether another broker serves the page that sent a request to `host`.
+    /// Returns whether `origin` is the address of another broker in this cluster, and `host` is
+    /// this broker's own address.
     pub(crate) fn is_of_broker(&self, origin: &str, host: &str) -> bool {
         let Some(images) = &self.images else {
             return false;
