@@ -1,9 +1,10 @@
-//! Detects partial failures of brokers and links (V2). A heartbeat shows only that one thread is
-//! running.
+//! Detects partial failures of brokers and links (V2). Heartbeats cannot detect these, because a
+//! heartbeat shows only that one thread is running.
 //!
-//! Every broker reports its measurements to all others, and each draws the same conclusions from
-//! them. Slowness is relative: if most brokers are slow, no leadership moves and timeouts grow
-//! instead. Source: Huang et al., Gray Failure (2017).
+//! Every broker reports its measurements to all other brokers, and each broker draws the same
+//! conclusions from them. A broker counts as slow only relative to its peers. If most brokers are
+//! slow, no leadership moves. Instead, timeouts grow by an *allowance*. Source: Huang et al., Gray
+//! Failure (2017).
 
 pub mod assessment;
 pub mod report;
@@ -21,38 +22,41 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const TICK_MS: u64 = 250;
 /// The time between two samples of each delay.
 pub const SAMPLE_MS: u64 = 1_000;
-/// The maximum allowance by which timeouts grow, so that a dead broker is still detected.
+/// The maximum allowance, in milliseconds. Timeouts grow with the allowance, and this limit ensures
+/// that a dead broker is still detected.
 pub const ALLOWANCE_MS_MAX: u64 = 1_500;
-/// Allowances are rounded down to a multiple of this, so that they seldom change and ordinary disks
-/// get none.
+/// Allowances are rounded down to a multiple of this value, so that they seldom change and are zero
+/// on disks of normal speed.
 pub const ALLOWANCE_STEP_MS: u64 = 50;
 
-/// The time between two reports. In a large cluster it grows, so that a broker sends at most 50 per
-/// second.
+/// The minimum interval between reports, in milliseconds. In a large cluster the interval grows, so
+/// that a broker sends at most 50 reports per second.
 const REPORT_MS: u64 = 500;
 const REPORT_MS_PER_BROKER: u64 = 20;
-/// A link counts as down after this many consecutive missed reports. That takes longer than fencing
-/// a dead broker.
+/// A link counts as down after this many consecutive missed reports. Missing that many reports
+/// takes longer than fencing a dead broker.
 const MISSED_REPORTS: u64 = 6;
-/// A broker's links are not evaluated for this many reports after it went down, came back or waited
-/// for its disk.
+/// A broker's links are not evaluated for this many report intervals after the broker went down,
+/// came back or was blocked on its disk.
 const SETTLING_REPORTS: u64 = 10;
-/// A write that takes this long explains why its broker does not respond.
+/// If a disk write has been blocked for this many milliseconds, missing responses from the broker
+/// are attributed to its disk rather than to its links.
 const WAITING_MS: u64 = 1_000;
 const STALLED_MS: u64 = 5_000;
 /// A write that starts a segment or a checkpoint needs many syncs. So on a slow disk, a write
-/// counts as stalled only after the time of this many syncs.
+/// counts as stalled only once it has taken as long as this many syncs.
 const STALLED_SYNCS: u64 = 32;
 /// A broker is slow if its delay exceeds both its threshold and this multiple of its peers' median.
 const SLOW_FACTOR: u64 = 4;
 const SLOW_SYNC_MS: u64 = 200;
 const SLOW_PAUSE_MS: u64 = 400;
 const SLOW_ROUND_TRIP_MS: u64 = 250;
-/// A fault keeps its effect for this long after it has ended, and four times as long after each
-/// recurrence.
+/// How long a fault keeps its effect after it has ended, in milliseconds. The time is multiplied by
+/// four each time the fault recurs.
 const HOLD_MS: u64 = 2_000;
 const HOLD_MS_MAX: u64 = 300_000;
-/// A fault that has been absent for this long counts as new again.
+/// A fault that has been absent for this many milliseconds is forgotten, so its next occurrence
+/// does not count as a recurrence.
 const FORGET_MS: u64 = 900_000;
 
 /// What the shell has measured since the last step.
@@ -82,8 +86,8 @@ pub struct Monitor {
     timeout_scale: u64,
     rules: Rules,
     stepped_at: Mono,
-    /// A clock that advances by one tick per step, so that a pause of this process does not count
-    /// against other brokers.
+    /// A clock that advances by one tick per step. It stands still while this process is paused, so
+    /// the pause does not make other brokers look unresponsive.
     steady: u64,
     report_at: Mono,
     window: Window,
@@ -112,11 +116,13 @@ struct Member {
     /// The broker's latest report. It is dropped when it is too old.
     report: Option<Report>,
     heard_at: u64,
-    /// The last time that something other than a link explained why the broker did not respond.
+    /// The last time at which the broker went down, came back or was blocked on its disk. Missing
+    /// responses shortly after that are not attributed to its links.
     unsettled_at: u64,
 }
 
-/// A fault that moves leadership, and how long it keeps doing so.
+/// A fault that moves leadership away from a broker: when it was last seen, and how long its effect
+/// lasts after that.
 #[derive(Debug)]
 struct Episode {
     seen_at: u64,
@@ -339,7 +345,8 @@ impl Monitor {
             let peers = self.members.iter().filter(|(_, member)| member.is_alive);
             let ends = peers.map(|(peer, _)| (broker.min(*peer), broker.max(*peer)));
             let (down, up): (Vec<_>, Vec<_>) = ends.partition(|ends| links.contains(ends));
-            // A broker is also fenced if only its link to the controller is down.
+            // The broker may have been fenced only because its link to the controller is down. If
+            // it still reaches other brokers, report link faults instead.
             if !down.is_empty() && !up.is_empty() && self.is_heard(broker) {
                 faults.extend(down.iter().map(link));
             } else {
@@ -367,11 +374,13 @@ impl Monitor {
         delay_ms - delay_ms % ALLOWANCE_STEP_MS
     }
 
-    /// Returns the way in which a broker is far slower than most of its peers, if any. A paused
-    /// process also measures its other delays as long.
+    /// Returns the way in which a broker is far slower than most of its peers, if any. Pauses are
+    /// checked before sync and round-trip times, because a paused process also measures those as
+    /// long.
     fn slowness(&self, broker: BrokerId, report: &Report) -> Option<Cause> {
         let is_slow = |cause: Cause, threshold_ms: u64, delay: fn(&Report) -> Delay| {
-            // One bad sample of a peer does not end a fault that has been established.
+            // Once a fault is established, compare with the peers' best samples, so that one bad
+            // sample from a peer does not end the fault.
             let is_established = self.assessment.faults.contains(&Fault { broker, cause });
             let peers = self
                 .reports()
@@ -413,7 +422,8 @@ impl Monitor {
             >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
     }
 
-    /// Returns the links that either end reports as down, unless the state of one end explains the
+    /// Returns the links that either end reports as down. Omits a link if one of its brokers is
+    /// slow, or recently went down, came back or was blocked on its disk, because that explains the
     /// report. The lower id comes first in each pair.
     fn links_down(&self, slow: &BTreeSet<BrokerId>) -> BTreeSet<(BrokerId, BrokerId)> {
         let settling = self.time_of(SETTLING_REPORTS);
@@ -487,8 +497,8 @@ impl Monitor {
         REPORT_MS.max(brokers * REPORT_MS_PER_BROKER)
     }
 
-    /// Returns the timeout that corresponds to this many reports. It grows in the same way as
-    /// broker sessions.
+    /// Returns the duration of this many report intervals, for use as a timeout. It grows with the
+    /// allowance in the same way as the broker session timeout.
     fn time_of(&self, reports: u64) -> u64 {
         reports * self.report_ms() * self.timeout_scale + 4 * self.assessment.allowance_ms
     }

@@ -1,5 +1,5 @@
-//! Identifier newtypes. Their constructors validate once, at the edge, so that all other code can
-//! rely on them.
+//! Identifier newtypes. Their constructors validate a value once, when it enters the program, so
+//! that all other code can rely on it being valid.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -128,8 +128,8 @@ pub struct TopicPartition {
     pub partition: u32,
 }
 
-/// The same order as a derived one, but without the call to `memcmp`, because replication looks up
-/// partitions very often.
+/// The same order as `#[derive(Ord)]` would give. It is written by hand to avoid a call to
+/// `memcmp`, because replication looks up partitions very often.
 impl Ord for TopicPartition {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.topic.0.as_u128(), self.partition).cmp(&(other.topic.0.as_u128(), other.partition))

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 pub enum Invariant {
     /// At most one controller per epoch.
     E1,
-    /// A promise is synced to disk before it is sent, and never regresses.
+    /// An election promise is synced to disk before it is sent, and the promised epoch never
+    /// decreases.
     E2,
     /// Committed images form one chain, and the applied image never regresses.
     M1,
@@ -21,8 +22,8 @@ pub enum Invariant {
     R2,
     /// Committed offsets are never reused; the high watermark grows within a leader epoch.
     R3,
-    /// There is at most one leader per partition and leader epoch, and a process leads an epoch
-    /// only once.
+    /// There is at most one leader per partition and leader epoch, and a process becomes leader at
+    /// most once in each epoch.
     R4,
     /// A replica never truncates below its own high watermark.
     R5,
@@ -58,8 +59,8 @@ pub enum Invariant {
     B1,
     /// Every replica is on a registered broker.
     B2,
-    /// Data is removed only after a tombstone or a move, or below a log start that is not above the
-    /// high watermark.
+    /// Data is removed only after a tombstone or a replica move, or if it is below the log start.
+    /// That log start is never above the high watermark.
     T1,
     /// After faults stop, leadership and ISRs recover.
     V1,

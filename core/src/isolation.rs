@@ -38,8 +38,8 @@ pub struct Aborted {
 
 impl Aborted {
     /// Lists the aborted transactions among the batches of one response, in order and without
-    /// duplicates. librdkafka removes one entry for each marker, and would apply a duplicate to the
-    /// producer's next transaction.
+    /// duplicates. Duplicates must be avoided because librdkafka removes one entry for each marker,
+    /// and would apply the remaining entry to the producer's next transaction.
     pub fn among(batches: &[Batch], is_aborted: impl Fn(&Batch) -> bool) -> Vec<Self> {
         let (mut listed, mut all) = (BTreeSet::new(), Vec::new());
         for batch in batches {

@@ -95,7 +95,7 @@ pub enum Api {
     AddOffsetsToTxn = 25,
     /// Commits or aborts a transaction.
     EndTxn = 26,
-    /// Aborts a transaction at an operator's request.
+    /// Aborts a transaction at an administrator's request.
     WriteTxnMarkers = 27,
     /// Commits offsets in a transaction.
     TxnOffsetCommit = 28,

@@ -12,20 +12,20 @@ pub const INSTANCE_BYTES_MAX: usize = 64;
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Maximum value of `max_record_bytes`.
 pub const LARGE_RECORD_BYTES_MAX: usize = 10 << 20;
-/// Maximum size of a record's key and headers together, in bytes. Readers parse them, and JSON
-/// escapes can make a key six times as long.
+/// Maximum size of a record's key and headers together, in bytes. They have their own limit because
+/// readers parse them, and because JSON escapes can make a key six times as long.
 pub const KEY_AND_HEADERS_BYTES_MAX: usize = RECORD_BYTES_MAX;
 /// Maximum value of `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's
 /// offset and length.
 pub const KAFKA_MESSAGE_BYTES_MAX: i64 = (10 << 20) + 12;
-/// Maximum length of the value of a Kafka topic setting, in bytes. It allows for a list of
-/// throttled replicas, which is stored in every image.
+/// Maximum length of the value of a Kafka topic setting, in bytes. It is large enough for a list of
+/// throttled replicas. The value is stored in every image.
 pub const KAFKA_SETTING_BYTES_MAX: usize = 32_000;
-/// Maximum size of an ordinary record batch, in bytes. At least one always fits in a replication
-/// request.
+/// Maximum size of an ordinary record batch, in bytes. A replication request can always hold at
+/// least one such batch.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of a batch in a topic that allows large records, in bytes. It holds the largest
-/// record with its JSON escapes, and fits in a request.
+/// Maximum size of a batch in a topic that allows large records, in bytes. Such a batch can hold
+/// the largest record with its JSON escapes, and still fits in a request.
 pub const LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Maximum number of records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
@@ -46,7 +46,7 @@ pub const PARTITIONS_MAX: u32 = 1_000;
 pub const REPLICATION_FACTOR_MAX: u32 = 9;
 
 /// Returns the default for the minimum number of in-sync replicas that a topic needs to accept
-/// writes: all replicas but one, at least one and at most two.
+/// writes. It is the replication factor minus one, but at least 1 and at most 2.
 pub const fn min_isr_default(replication_factor: u32) -> u32 {
     if replication_factor >= 3 { 2 } else { 1 }
 }
@@ -68,14 +68,15 @@ pub const POLL_TIMEOUT_MS_MAX: u64 = 60_000;
 /// Maximum time that a long poll actually waits, in milliseconds. Many proxies time out after a
 /// minute.
 pub const POLL_WAIT_MS_MAX: u64 = 55_000;
-/// Maximum payload of one poll response, in bytes. One record always fits.
+/// Maximum payload of one poll response, in bytes. A response can always hold one record, whatever
+/// its size.
 pub const POLL_BYTES_MAX: usize = 4 << 20;
 /// Maximum total size of the large request bodies that one broker holds at a time, in bytes. Above
 /// it, clients wait or get 503. Parsing needs several times as much memory.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of a body that uses the memory budget's share for small requests. That share
-/// ensures that uploads, and publishes that wait for a leader, cannot prevent consumers from
-/// committing.
+/// Maximum size of a request body that counts as small, in bytes. Small requests have their own
+/// share of the memory budget, so that consumers can still commit when uploads, or publishes that
+/// wait for a leader, use up the other shares.
 pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of records in one JSON document. A parsed record takes more memory than its text.
 pub const JSON_RECORDS_MAX: usize = 100_000;
@@ -116,8 +117,8 @@ pub const MESSAGES_BYTES_MAX: usize = 32 << 20;
 /// Size of one piece of a split control message, in bytes. A piece arrives well within a request's
 /// timeout.
 pub const PIECE_BYTES: usize = 4 << 20;
-/// Maximum number of pieces of one body. Metadata that predates [`METADATA_BYTES_MAX`] may be
-/// larger than that limit.
+/// Maximum number of pieces of one body. It allows for metadata that was created before
+/// [`METADATA_BYTES_MAX`] was introduced, and that exceeds that limit.
 pub const PIECES_MAX: usize = 64;
 /// Maximum number of requests that wait in a task's inbox.
 pub const INBOX_MAX: usize = 4_096;
@@ -141,7 +142,7 @@ pub const STORE_READERS: usize = 3;
 /// needs several rounds.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
 /// Maximum number of key index entries that a broker collects in memory before it saves them, about
-/// 15 MiB. While it saves them, lookups may add as many again.
+/// 15 MiB. While they are being saved, lookups may add up to the same number of new entries.
 pub const KEY_INDEX_UNSAVED_MAX: usize = 1 << 18;
 /// Maximum length of a key that can be looked up, in bytes. In base64, such a key fits in the
 /// headers of an HTTP/2 request.
@@ -158,14 +159,16 @@ pub const EVENT_STREAMS_MAX: usize = 64;
 /// Maximum number of record streams that a broker serves at once. Each holds a connection and about
 /// [`STREAM_PIECE_BYTES`].
 pub const STREAMS_MAX: usize = 256;
-/// Maximum size of the records that a stream sends in one chunk, in bytes. One record always fits.
+/// Maximum size of the records that a stream sends in one chunk, in bytes. A chunk can always hold
+/// one record, whatever its size.
 pub const STREAM_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of one item of a replication request without its batches, in bytes.
 pub const REPLICATE_ITEM_BYTES: usize = 64;
 /// Maximum size of a replication request's body, in bytes. It allows for a full request, or for a
 /// single batch of the largest size.
 pub const REPLICATE_BODY_BYTES_MAX: usize = REPLICATE_BYTES_MAX + LARGE_BATCH_BYTES_MAX;
-/// Maximum size of one disk read for a lagging follower, in bytes. One batch always fits.
+/// Maximum size of one disk read for a lagging follower, in bytes. A read can always return one
+/// batch, whatever its size.
 pub const LOAD_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of partitions that are read from disk at the same time for one follower broker.
 /// Reads that are complete but not yet sent count too.
@@ -199,15 +202,16 @@ pub const DELAY_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
 /// Base64 in one request.
 pub const DELAY_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
 /// How many bytes a partition of the internal topic for delayed records may hold beyond twice its
-/// pending data. Above that, the oldest pending records are moved to the end, and the log is
-/// trimmed up to the remaining ones.
+/// pending data. Above that, the oldest pending records are moved to the end of the log, and the
+/// log is trimmed up to the first pending record that remains.
 pub const DELAY_LOG_SPARE_BYTES: u64 = 4 << 20;
 /// The log of delayed records is trimmed once it starts with this many bytes of records that are no
 /// longer pending.
 pub const DELAY_CUT_BYTES: u64 = 256 << 10;
 /// Maximum number of batches of delayed records in one delivery or one move.
 pub const DELAY_DELIVERY_REQUESTS_MAX: usize = 1_000;
-/// Maximum size of one delivery or one move of delayed records, in bytes. One batch always fits.
+/// Maximum size of one delivery or one move of delayed records, in bytes. One batch is always
+/// allowed, whatever its size.
 pub const DELAY_DELIVERY_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of partitions to which one leader of delayed records delivers at the same time.
 /// Further partitions take turns.
@@ -238,11 +242,11 @@ pub const GROUP_RECORD_FRAME_BYTES: usize = 64;
 /// about two thousand commits, which a new coordinator replays quickly.
 pub const GROUP_LOG_SPARE_BYTES: usize = 256 << 10;
 /// Maximum number of control messages that are queued for one peer. Further messages are dropped,
-/// and the state machines resend them. The limit equals the size of the peer's inbox, because a
-/// broker that comes back causes one message for each of its partitions.
+/// and the state machines resend them. The limit is as large as the peer's inbox, because one
+/// message is sent for each partition of a broker when that broker comes back.
 pub const MESSAGES_MAX: usize = INBOX_MAX;
-/// Maximum nesting depth of a JSON value. Parsers with a recursion limit can still read such a
-/// value inside a poll response.
+/// Maximum nesting depth of a JSON value. It is low enough that parsers with a recursion limit can
+/// still read the value when it is nested in a poll response.
 pub const JSON_DEPTH_MAX: usize = 100;
 /// Default timeout of a publish, in milliseconds. It is longer than a failover.
 pub const PUBLISH_TIMEOUT_MS_DEFAULT: u64 = 10_000;
@@ -260,8 +264,9 @@ pub const FORWARD_ANSWER_BYTES_MAX: usize = POLL_BYTES_MAX + 6 * RECORD_BYTES_MA
 /// Maximum size of a response to a typed request between brokers, in bytes. It allows for a full
 /// page and one large batch.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
-/// Maximum size of a frame's body between brokers. Older brokers accept the largest client request
-/// with its header, and only large batches make a frame longer than that.
+/// Maximum size of a frame's body between brokers, in bytes. Older brokers accept only frames up to
+/// the size of the largest client request with its header. Only frames with large batches exceed
+/// that older limit.
 pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
 /// Maximum number of open jobs of one group in one partition, whether in flight or waiting for
 /// redelivery.
@@ -291,10 +296,10 @@ pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
 /// list.
 pub const REDRIVE_STEP_LETTERS: usize = 1_000;
 /// Maximum size of the dead letters in one redrive step, in one page, and in one batch of copies,
-/// in bytes. One dead letter always fits.
+/// in bytes. One dead letter is always allowed, whatever its size.
 pub const REDRIVE_BATCH_BYTES: usize = 1 << 20;
-/// Number of records of a dead-letter topic after which a request stops reading and returns a
-/// cursor.
+/// A request stops reading a dead-letter topic after this many records, and returns a cursor from
+/// which to continue.
 pub const REDRIVE_REQUEST_RECORDS: usize = 10_000;
 /// Maximum number of separate ranges of redriven dead letters for one queue. They are logged as one
 /// record.

@@ -25,9 +25,9 @@ pub struct Entry {
     pub is_tombstone: bool,
 }
 
-/// The newest record of a key in one partition. Across partitions, the greatest value wins: the
-/// record that was appended last or, within the same millisecond, the one in the most recently
-/// added partition.
+/// The newest record of a key in one partition. If several partitions have the key, the greatest
+/// `Located` wins. That is the record that was appended last. Among records of the same
+/// millisecond, it is the one in the most recently added partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Located {
     /// When the leader appended the record, in milliseconds since the Unix epoch.
@@ -51,8 +51,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Returns the offsets to read next, or `None` if the index has everything that a lookup in
-    /// this view must find.
+    /// Returns the offsets to read next, or `None` if the index already covers every record that a
+    /// lookup must find in the replica state `view`.
     pub fn unread(&self, view: &ReplicaView) -> Option<Range<Offset>> {
         let stable = self.stable_end.max(view.log_start)..view.last_stable();
         let plain = self.plain_end.max(stable.start)..view.high_watermark;
@@ -65,8 +65,8 @@ impl Progress {
             .map_or(0, |range| view.high_watermark - range.start)
     }
 
-    /// Advances over `batches`, which must start where [`Progress::unread`] starts, and passes the
-    /// records to index to `found`.
+    /// Advances over `batches`, which must start where [`Progress::unread`] starts. Calls `found`
+    /// for each record that must be indexed.
     ///
     /// # Errors
     /// Fails like [`Batch::plain`]. The progress then ends before the failed batch.
@@ -89,7 +89,8 @@ impl Progress {
             if !is_skipped {
                 each_key(batch, &mut found)?;
             }
-            // A gap that compaction left may extend beyond the view.
+            // A gap batch that compaction left can extend beyond the readable range, so clamp its
+            // end.
             let end = batch.end_offset().min(range.end);
             if is_stable {
                 self.stable_end = end;

@@ -1,9 +1,10 @@
-//! The rules of a broker's memory budget: which share a request uses, which reader reads next and
-//! how much, and which connections are closed when readers have to wait.
+//! The rules of a broker's memory budget: which share of the budget a request uses, which reader
+//! reads next and how much, and which connections are closed when readers have to wait.
 //!
-//! Just before it reads, a reader reserves the size of its topic's largest batch. It then shrinks
-//! the lease to the size of its response, and releases the lease when the response is written. A
-//! reader never waits for records or for more memory while it holds a lease.
+//! Just before it reads, a reader reserves enough memory for its topic's largest batch. Such a
+//! reservation is called a *lease*. The reader then shrinks the lease to the size of its response,
+//! and releases the lease when the response is written. A reader never waits for records or for
+//! more memory while it holds a lease.
 
 use crate::Mono;
 use crate::limits::{BATCH_BYTES_MAX, BODIES_BYTES_MAX, SMALL_BODY_BYTES_MAX};
@@ -12,18 +13,18 @@ use std::collections::BTreeMap;
 /// The number of bytes reserved for a read of ordinary topics. A read always returns a whole batch,
 /// however little was requested.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
-/// How long a reader waits for memory, in milliseconds, unless it would wait longer for records.
-/// This is shorter than a group session.
+/// How long a reader waits for memory, in milliseconds. If the reader's own timeout for records is
+/// longer, that timeout applies instead. This value is shorter than a group's session timeout.
 pub const READ_WAIT_MS: u64 = 5_000;
 /// A response is written in chunks of this many bytes, and each chunk counts as progress.
 pub const PIECE_BYTES: usize = 128 << 10;
-/// A connection that receives a response within this many milliseconds gets [`Priority::Prompt`]
-/// for its next one.
+/// A connection that finishes receiving a response within this many milliseconds gets
+/// [`Priority::Prompt`] for its next response.
 pub const PROMPT_MS: u64 = 2_000;
 /// A response that makes no progress for this many milliseconds counts as stalled.
 const STALLED_MS: u64 = 2_000;
 /// A response that is still incomplete after this many milliseconds also counts as stalled, so that
-/// a very slow client cannot keep memory from others.
+/// a very slow client cannot hold memory that other clients need.
 const OVERDUE_MS: u64 = 10_000;
 /// With more unsent bytes than this, the budget is congested: the bottleneck is the clients, not
 /// the disk.
@@ -31,8 +32,8 @@ const CONGESTED_BYTES: usize = 32 << 20;
 /// While the budget is congested, a reader that has waited this many milliseconds is part of the
 /// backlog.
 const BACKLOG_MS: u64 = 500;
-/// The number of bytes that the backlog must leave free, so that a newly arrived reader does not
-/// wait behind it.
+/// Readers in the backlog are admitted only if this many bytes remain free, so that a newly arrived
+/// reader does not have to wait behind them.
 const HEADROOM_BYTES: usize = 16 << 20;
 /// The smallest size limit that a response gets, in bytes. Such a response fits in a socket's
 /// buffer, so it holds no memory.
@@ -83,7 +84,7 @@ impl Share {
 #[non_exhaustive]
 pub enum Priority {
     /// A response to another broker. That broker holds its own lease while it waits, so without
-    /// this priority two full brokers would deadlock.
+    /// this priority two brokers that are both out of memory would deadlock.
     Peer,
     /// A response on a connection that received its last response promptly.
     Prompt,
@@ -94,8 +95,8 @@ pub enum Priority {
 impl Priority {
     const ALL: [Self; 3] = [Self::Peer, Self::Prompt, Self::Other];
 
-    /// Returns the total size of all responses, in bytes, up to which a response of this priority
-    /// is admitted.
+    /// Returns the memory limit for this priority, in bytes. A response is admitted only if the
+    /// total size of all responses stays within this limit.
     pub fn ceiling(self) -> usize {
         match self {
             Self::Peer => 128 << 20,
@@ -128,8 +129,9 @@ pub struct Responses {
     unsent: usize,
     /// Whether a response was rejected since the last call to [`Self::stalled`].
     refused: bool,
-    /// Whether readers have been waiting continuously since stalled connections were closed. The
-    /// congestion would return as soon as they are served.
+    /// Set when stalled connections are closed, and cleared once no reader is waiting. While it is
+    /// set, the budget still counts as congested, because admitting all the waiting readers at once
+    /// would congest it again.
     has_backlog: bool,
     last: u64,
 }
@@ -186,8 +188,8 @@ impl Responses {
     }
 
     /// Returns the size limit for a response that is read now. The limit shrinks as unsent
-    /// responses accumulate. For new connections it also shrinks as reads accumulate, because a
-    /// flood of them would otherwise fill the links to other brokers.
+    /// responses accumulate. For new connections, it also shrinks as reads in progress accumulate,
+    /// because a flood of such reads would otherwise saturate the links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
         let taken = if priority == Priority::Other {
             self.used
@@ -260,7 +262,7 @@ impl Responses {
     }
 
     /// Returns the responses whose connections must be closed. The result is empty unless other
-    /// responses need memory. Otherwise it lists the longest-stalled responses, as many as are
+    /// responses need memory. In that case it lists the longest-stalled responses, as many as are
     /// needed to end the congestion.
     pub fn stalled(&mut self, now: Mono) -> Vec<LeaseId> {
         let is_needed = std::mem::take(&mut self.refused) || self.waiting() > 0;
@@ -320,7 +322,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Fills the budget of new connections with responses that start sending at `now`.
+    /// Uses up the memory that is available to new connections, with responses that start sending
+    /// at `now`.
     fn flood(responses: &mut Responses, now: Mono) -> Vec<LeaseId> {
         let send = |_| {
             let (id, is_granted) = responses.reserve(now, Other, READ_BYTES);

@@ -2,9 +2,12 @@
 //! into one state machine.
 //!
 //! Leaders push records with requests like Raft's AppendEntries, and use the same path for steady
-//! state and catch-up. The commit point is the high watermark. It is the minimum log end over the
-//! maximal ISR (the committed members plus those whose addition was requested), and it advances
-//! only while the committed ISR has `min_isr` members.
+//! state and catch-up. A request has one *item* for each partition that it covers.
+//!
+//! The commit point is the high watermark. It is the minimum log end over the *maximal ISR*, which
+//! consists of the ISR that the controller has committed plus the replicas that the leader has
+//! requested to add. The high watermark advances only while the committed ISR has at least
+//! `min_isr` members.
 //!
 //! Sources: KIP-101 and KIP-279 (truncation by leader epoch), KIP-497 and KIP-903 (ISR changes
 //! through the controller, bound to registrations), KIP-966 (strict minimum ISR).
@@ -165,8 +168,9 @@ pub struct ReplicaWrite {
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
     /// The base offsets of transactional batches that no longer need tracking. The store tracks
     /// such batches ([`TransactionBatch::of`]) until they are truncated, deleted or listed here.
-    /// The high watermark must be stored in the same commit. With an older high watermark, an
-    /// untracked marker would be mistaken for the last record.
+    /// The high watermark must be stored in the same commit. If an older high watermark were loaded
+    /// after a restart, a transaction marker that is no longer tracked would be mistaken for the
+    /// last record.
     pub resolved: Vec<Offset>,
     /// Receipts to store. They are kept until `removed_receipts` lists them, whatever happens to
     /// their batches or to the replica.
@@ -299,7 +303,8 @@ pub struct Replicas {
     out: Out,
 }
 
-/// Actions of one step. Pushes come first, so that followers sync while the leader does.
+/// The actions of one step. Replication requests (`pushes`) come first, so that the followers sync
+/// to disk at the same time as the leader.
 #[derive(Debug, Default)]
 struct Out {
     pushes: Vec<Action>,
@@ -467,8 +472,9 @@ impl Replicas {
             .unwrap_or_default()
     }
 
-    /// Returns whether there is disk space for a partition to grow. Group state may use the
-    /// reserve, so that consumers can drain a full cluster.
+    /// Returns whether there is disk space for a partition to grow. The internal topic for groups
+    /// may use the reserved disk space, so that consumers can still commit and drain a cluster
+    /// whose disks are full.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
         self.storage_healthy

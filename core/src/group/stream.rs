@@ -6,12 +6,12 @@
 //! reconnects. So with automatic commits, a record counts as processed once a *later* chunk has
 //! been accepted, which shows that the connection was alive after the record was sent. A client
 //! that reconnects resumes after its last event, regardless of the committed offset. The exception
-//! is an offset that another consumer has committed in the meantime. That offset wins, because
-//! other consumers have continued from there.
+//! is when another consumer has committed an offset in the meantime. The stream then resumes after
+//! that offset, because other consumers have continued from there.
 //!
-//! Reading stops immediately in a partition that is being revoked. The partition is released with
-//! the next request to the coordinator, once the client has been notified and the records sent to
-//! it are committed.
+//! When a partition is being revoked, the stream stops reading it immediately. The partition is
+//! released with the next request to the coordinator, once the client has been notified and the
+//! records sent to the client are committed.
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
@@ -35,7 +35,7 @@ pub struct Readable {
     pub partition: u32,
     /// The offset of the last processed record (−1 for none).
     pub committed: i64,
-    /// Whether the offset was set by someone other than this consumer.
+    /// Whether the offset was set by a client other than this consumer.
     pub by_other: bool,
     /// Whether an offset was committed at all. It can be −1 if a consumer started there but
     /// processed nothing.
@@ -54,13 +54,14 @@ pub struct Rebalanced {
 /// One partition of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Position {
-    /// The record to be sent next; `None` until its start is found.
+    /// The offset of the next record to send. `None` until the partition's start offset has been
+    /// determined.
     next: Option<Offset>,
     committed: i64,
     /// Whether the start offset must be committed even though no record was processed.
     keep: bool,
-    /// The offset with which the client reconnected. It stays here until that record is known to
-    /// exist.
+    /// The last offset that the client reported when it reconnected. It is kept here, and does not
+    /// count as processed, until that record is known to exist.
     claimed: Option<i64>,
     /// The last record that counts as processed. It may not be committed yet.
     finished: i64,
@@ -122,7 +123,8 @@ impl EventId {
     }
 
     /// Returns the client's last offset in each partition of `topic`. If the topic was recreated
-    /// under the same name, the client has received nothing from it yet.
+    /// under the same name, every offset is −1, because the client has received nothing from the
+    /// new topic.
     pub fn places_in(self, topic: TopicId, partitions: u32) -> BTreeMap<u32, i64> {
         match self.mark {
             Some(other) if other != mark_of(topic) => {
@@ -146,8 +148,8 @@ pub struct Stream {
     /// later are read from their first record.
     partitions: u32,
     commits: Commits,
-    /// The last offset of each partition with which the client reconnected, for partitions where
-    /// the stream has not applied it yet.
+    /// The last offsets that the client reported when it reconnected, for the partitions in which
+    /// the stream has not resumed yet.
     resumed: BTreeMap<u32, i64>,
     member_epoch: Option<u64>,
     places: BTreeMap<u32, Position>,
@@ -193,9 +195,9 @@ impl Stream {
         self.member_epoch
     }
 
-    /// Returns the membership state to send to the coordinator. Before the first join it is `None`,
-    /// which starts a new membership. This releases the revoked partitions about which the client
-    /// has been notified.
+    /// Returns the membership state to send to the coordinator. Before the first join, returns
+    /// `None`, which starts a new membership. Calling this method also releases the revoked
+    /// partitions about which the client has been notified.
     pub fn held(&mut self) -> Option<Held> {
         self.places.retain(|_, place| place.leaving != Some(true));
         let owned = self.places.keys().copied().collect();
@@ -205,9 +207,9 @@ impl Stream {
         })
     }
 
-    /// Returns whether another member is waiting for a partition that this stream can release, so
-    /// that [`Self::held`] must be sent immediately. Clients that commit manually get until the
-    /// next renewal to commit.
+    /// Returns whether another member is waiting for a partition that this stream can release. If
+    /// so, [`Self::held`] must be sent immediately. Always `false` with manual commits, which gives
+    /// the client time to commit until the next membership renewal.
     pub fn is_giving_up(&self) -> bool {
         self.commits != Commits::Manual
             && self
@@ -260,8 +262,8 @@ impl Stream {
             .or(standing.is_set.then(|| behind(committed)));
         let claimed = has.filter(|_| self.commits == Commits::Auto);
         let finished = committed;
-        // Without a commit, a member that takes over would not know that this one started at the
-        // first record.
+        // Commit the start offset. Otherwise a member that takes over the partition would not know
+        // that this member started at the first record.
         let keep = has == Some(-1) && !standing.is_set && self.commits != Commits::Never;
         Position {
             next,
@@ -285,8 +287,9 @@ impl Stream {
     }
 
     /// Starts reading a partition from [`Self::unplaced`] at `from`. With `keep`, all earlier
-    /// records count as processed. Use it for a start offset that would resolve differently later,
-    /// so that a member that takes over before any record is processed starts at the same offset.
+    /// records count as processed, so the start offset gets committed. Set `keep` if the start
+    /// offset would resolve differently later, such as the end of the log. A member that takes over
+    /// before any record is processed then starts at the same offset.
     pub fn begin(&mut self, partition: u32, from: Offset, keep: bool) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);

@@ -31,7 +31,8 @@ pub const PARTITIONS_MAX: usize = 10_000;
 /// The maximum number of groups in one transaction.
 pub const GROUPS_MAX: usize = 100;
 
-/// Identifies a producer across its restarts. It follows the rules for group names.
+/// Identifies a producer across its restarts. A transactional id follows the same naming rules as a
+/// group name.
 pub type TransactionalId = GroupId;
 
 /// The partitions and groups that a transaction writes to.
@@ -103,8 +104,9 @@ pub enum Operation {
     /// Checks that all these participants were added to the open transaction. Returns
     /// [`Outcome::Member`].
     Verify(ProducerEpoch, Participants),
-    /// Commits or aborts. Returns [`Outcome::Producer`] once the markers are written, or after
-    /// [`WAIT_MS`] if the decision is durable.
+    /// Commits or aborts the transaction. Returns [`Outcome::Producer`] once the markers are
+    /// written. If they take longer than [`WAIT_MS`], returns it without waiting further, provided
+    /// that the decision is durable.
     End {
         /// The requesting producer.
         producer: ProducerEpoch,
@@ -114,8 +116,9 @@ pub enum Operation {
         /// protocol.
         raises_epoch: bool,
     },
-    /// Aborts the open transaction at an operator's request, as a timeout would. If a producer is
-    /// given, the transaction must be that producer's. Returns [`Outcome::Described`].
+    /// Aborts the open transaction at an administrator's request, in the same way as a timeout. If
+    /// a producer is given, the transaction must belong to that producer. Returns
+    /// [`Outcome::Described`].
     Abort(Option<ProducerEpoch>),
     /// Returns [`Outcome::Described`].
     Describe,

@@ -1,4 +1,5 @@
-//! Work queue types: requests from workers, and the peeks with which the coordinator finds jobs.
+//! Work queue types: requests from workers, and *peeks*, the requests with which the coordinator
+//! scans a partition for jobs.
 
 pub mod backoff;
 pub mod dead_letters;
@@ -255,11 +256,12 @@ pub struct OpenRecords {
     /// Records that were skipped because they are dead letters of other groups.
     #[serde(default)]
     pub skipped_dead_letters: u64,
-    /// The number of finished offsets, including those finished out of order. A coordinator of
-    /// 0.2.0 reports 0.
+    /// The number of finished offsets, including those finished out of order. A coordinator that
+    /// runs release 0.2.0 reports 0.
     #[serde(default)]
     pub finished: u64,
-    /// The offset after the highest finished one, if a lower offset is unfinished. Otherwise 0.
+    /// The offset after the highest finished offset, if a lower offset is still unfinished.
+    /// Otherwise 0.
     #[serde(default)]
     pub finished_end: Offset,
 }
@@ -299,7 +301,7 @@ pub struct Peek {
     /// Whose dead letters the group receives.
     #[serde(default)]
     pub dead_letters: DeadLetterMode,
-    /// The topics for which the group has configured the scanned topic as the dead-letter topic.
+    /// The names of the topics whose dead letters the group sends to the scanned topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dead_letters_of: Vec<TopicName>,
     /// What the coordinator does with the result.

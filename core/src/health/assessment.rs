@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The faults that one broker sees in the cluster, and their consequences. No safety rule depends
-/// on it.
+/// on this assessment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
     /// The current faults.
@@ -18,8 +18,8 @@ pub struct Assessment {
     /// Brokers that reject, or recently rejected, new clients. They replicate as usual, but Kafka
     /// clients must be able to connect to a leader.
     pub at_connection_limit: BTreeSet<BrokerId>,
-    /// The current duration of a sync or a pause, if it is long enough to matter. Timeouts grow
-    /// with it.
+    /// The allowance by which timeouts grow, in milliseconds. It is the current duration of a disk
+    /// sync or a process pause, or 0 if these are too short to matter.
     pub allowance_ms: u64,
 }
 
@@ -115,8 +115,8 @@ impl Cause {
 }
 
 impl Fault {
-    /// Returns whether this fault needs its own warning. Brokers that are down or full are already
-    /// reported elsewhere.
+    /// Returns whether this fault needs its own warning. A broker that is down or has a full disk
+    /// is already reported elsewhere.
     pub fn needs_warning(&self) -> bool {
         !matches!(self.cause, Cause::Unreachable | Cause::DiskFull)
     }

@@ -4,8 +4,8 @@ use crate::ids::{BrokerId, RunId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 
-/// The number of samples in a [`Delay`], taken about once per second. A shorter disturbance has no
-/// effect.
+/// The number of samples in a [`Delay`]. Samples are taken about once per second, and a disturbance
+/// that does not last for all of them has no effect.
 const SAMPLES: usize = 3;
 
 /// One broker's view of itself and of its links.
@@ -27,8 +27,9 @@ pub struct Report {
     pub(super) unreachable: BTreeSet<BrokerId>,
 }
 
-/// The range of the latest samples. A broker's best sample is compared with its peers' worst, so
-/// that a slowdown of all brokers does not single out the first one to report it.
+/// The lowest and highest of the latest samples. A broker's best sample is compared with its peers'
+/// worst samples. So when all brokers slow down, the first broker to report it is not singled out
+/// as slow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delay {
     pub(super) best_ms: u64,

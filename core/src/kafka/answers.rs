@@ -16,7 +16,7 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool)
     to.i16(code as i16)
         .list(&Api::ALL, |to, (api, oldest, newest, _)| {
             // Older librdkafka clients compress only if the broker advertises obsolete Produce
-            // versions. Kafka 4 also advertises them without accepting them.
+            // versions. So advertise those versions without accepting them, as Kafka 4 does.
             let oldest = if *api == Api::Produce { 0 } else { *oldest };
             to.i16(*api as i16).i16(oldest).i16(*newest).tags();
         });
@@ -267,8 +267,8 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
         to.i16(code as i16).i32(0);
     }
     topics(to, all, |to, fetched| {
-        // Some clients store the watermarks even of a partition that failed, so send −1 when they
-        // are unknown.
+        // Some clients store a partition's watermarks even if the fetch failed for that partition,
+        // so send −1 when they are unknown.
         let known =
             |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
         to.i16(fetched.code as i16);

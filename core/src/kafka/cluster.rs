@@ -9,8 +9,8 @@ use crate::control::image::PartitionEntry;
 use crate::ids::{BrokerId, Offset};
 use std::sync::Arc;
 
-/// The maximum number of error messages in one response. A partition takes four bytes in a request,
-/// but its message takes many more.
+/// The maximum number of error messages in one response. The limit keeps responses small, because a
+/// partition takes only four bytes in a request, while its error message takes many more.
 const MESSAGES_MAX: usize = 1_000;
 /// The endpoint type of brokers, as opposed to that of KRaft controllers.
 const BROKERS: i8 = 1;
@@ -162,7 +162,7 @@ impl DeleteRecords {
     }
 }
 
-/// The type of a leader election, which determines who may become leader.
+/// The type of a leader election, which determines which replica may become leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
     /// The first replica, if it is in sync.

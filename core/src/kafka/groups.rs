@@ -13,8 +13,8 @@ use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The assignors that the coordinator runs in place of a group leader. The last is the round-robin
-/// assignor of `KafkaJS`.
+/// The assignors that the coordinator runs itself, instead of a group leader. The last one is the
+/// round-robin assignor of `KafkaJS`.
 const STANDARD_ASSIGNORS: [&str; 5] = [
     RANGE,
     "roundrobin",
@@ -138,7 +138,8 @@ fn subscription(topics: &[&str]) -> Bytes {
     to.into_bytes()
 }
 
-/// Returns the partitions in a share, if it has the standard consumer format.
+/// Returns the partitions in a member's encoded assignment, or `None` if it is not in the standard
+/// consumer format.
 pub fn assigned_topics(bytes: &[u8]) -> Option<Assigned> {
     let mut from = Reader::new(bytes, false);
     let _version = from.i16().ok()?;
@@ -219,8 +220,8 @@ impl<'a> JoinGroup<'a> {
             .is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
     }
 
-    /// Returns the subscription, if the member could follow the coordinator's assignment. Kafka
-    /// Streams cannot.
+    /// Returns the member's subscription, or `None` if the member cannot use an assignment that the
+    /// coordinator computes. Kafka Streams members cannot.
     ///
     /// # Errors
     /// [`Malformed`] if the input of a standard assignor is invalid. Other assignors may use their
@@ -259,7 +260,8 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
         Err(_) => (-1, None, None),
     };
     let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
-    // A leader that cannot be told to skip the assignment is treated as a follower.
+    // Before version 9, a response cannot instruct the leader to skip computing the assignment. If
+    // it must skip, respond to it as to an ordinary member instead.
     let led = led.filter(|_| v >= 9 || !skips);
     if v >= 2 {
         to.i32(0);
@@ -312,8 +314,8 @@ impl<'a> Member<'a> {
     }
 }
 
-/// A SyncGroup request, with which a member fetches its share. The group leader's request also
-/// carries the shares of all members.
+/// A SyncGroup request, with which a member fetches its share of the assignment. The group leader's
+/// request also carries the shares of all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncGroup<'a> {
     /// The requesting member.
@@ -389,7 +391,7 @@ pub fn heartbeat(to: &mut Writer, v: i16, code: Code) {
     to.i16(code as i16).tags();
 }
 
-/// A member's id, which a tool may leave empty, and its instance id.
+/// The member id and instance id of a leaving member. An admin tool may leave the member id empty.
 pub type Leaving = (String, Option<String>);
 
 /// Reads a LeaveGroup request. Returns the group and the leaving members.

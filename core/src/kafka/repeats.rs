@@ -1,5 +1,5 @@
-//! Merges duplicate entries in a request. A duplicate costs the client a few bytes, while its part
-//! of the response can take megabytes.
+//! Merges duplicate entries in a request, so that a small request cannot cause a huge response. A
+//! duplicate adds only a few bytes to the request, but could add megabytes to the response.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

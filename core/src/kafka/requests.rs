@@ -15,8 +15,10 @@ pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
 
 /// Reads a list of topics, each with its partitions. `merge` resolves a duplicate partition.
 ///
-/// Clients list only partitions whose leader they know, so a topic that cannot exist makes the
-/// request malformed. Otherwise the error of each partition would repeat the topic's name.
+/// The request is malformed if a topic cannot exist, because its name is too long or it has too
+/// many partitions. Real clients never send such a topic, since they list only partitions whose
+/// leader they know. Without this check, the response would repeat the topic's name in the error of
+/// every partition.
 fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
@@ -62,8 +64,8 @@ impl<'a> Produce<'a> {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`], including for a duplicate partition, because its single result could not
-    /// report on two batches.
+    /// [`Malformed`], including for a duplicate partition. The response has one result per
+    /// partition, which could not report on two batches.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
         let (transactional_id, acks, timeout_ms) =
             (from.nullable_string()?, from.i16()?, from.i32()?);

@@ -83,7 +83,8 @@ pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
         Fenced => fenced,
         UnknownProducer if api == Api::InitProducerId => fenced,
         UnknownId | UnknownProducer => Code::InvalidProducerIdMapping,
-        // Older producers retry a Produce request only after the errors that they know.
+        // Older producers retry a Produce request only after error codes that they know, so send
+        // one of those.
         Concurrent if api == Api::Produce && !is_version_2(api, v) => Code::NotEnoughReplicas,
         Concurrent => Code::ConcurrentTransactions,
         InvalidState if matches!((api, v), (Api::Produce, 11..) | (Api::TxnOffsetCommit, 4..)) => {
@@ -98,7 +99,7 @@ pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
 /// An InitProducerId request.
 #[derive(Debug)]
 pub struct InitProducerId {
-    /// `None` for a producer that is only idempotent.
+    /// The transactional id. `None` for a producer that is idempotent but not transactional.
     pub id: Option<String>,
     /// The transaction timeout, in milliseconds. A negative value is read as 0.
     pub timeout_ms: u64,

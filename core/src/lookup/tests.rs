@@ -65,8 +65,10 @@ fn view_of(log: &[Batch]) -> ReplicaView {
 }
 
 proptest! {
-    /// Each step consists of a producer, a key (`None` ends the transaction), a flag that makes the
-    /// record a tombstone or the transaction commit, and whether the index reads afterwards.
+    /// Each step has four parts: a producer, a key, a flag, and whether the index reads the log
+    /// after the step. With a key, the step writes a record, which is a tombstone if the flag is
+    /// set. With `None`, the step ends the producer's transaction, which commits if the flag is
+    /// set.
     #[test]
     fn the_index_has_the_newest_committed_record_of_each_key_whenever_it_reads(
         steps in prop::collection::vec((0_u64..3, prop::option::weighted(0.7, 0_u8..4), any::<bool>(), any::<bool>()), 1..40),

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 pub(super) struct Gathered {
     pub(super) appends: Vec<Append>,
     bytes: usize,
-    /// Whether any of the publishers does not wait for the followers.
+    /// Whether any of these publishes is acknowledged without waiting for followers.
     hasty: bool,
 }
 
@@ -226,8 +226,9 @@ impl Replicas {
             Some(expected) if expected != log_end => {
                 Decision::Refuse(AppendError::UnexpectedEnd { log_end })
             }
-            // Gaps can reach the offset limit with few bytes, and a write beyond the offsets that
-            // the store supports would stop the broker.
+            // A gap batch covers many offsets with few bytes, so a log can actually reach the
+            // offset limit. Reject the append, because a write beyond the offsets that the store
+            // supports would stop the broker.
             _ if log_end + u64::from(append.batch.count()) > OFFSET_END => {
                 Decision::Refuse(AppendError::StorageFull)
             }
@@ -283,10 +284,10 @@ impl Replicas {
         }
     }
 
-    /// Returns whether the gathered records should wait for more. That is the case while the last
-    /// batch is unsynced or an in-sync follower has not acknowledged it, because the next batch
-    /// could not be sent yet anyway. Waiting turns several batches into one larger batch, with one
-    /// commit on every replica.
+    /// Returns whether the gathered records should wait for more records before they are appended.
+    /// They wait while the previous batch is unsynced or an in-sync follower has not acknowledged
+    /// it, because the next batch could not be sent yet anyway. Waiting merges several batches into
+    /// one larger batch, which needs only one commit on each replica.
     fn is_busy(&self, partition: TopicPartition) -> bool {
         let led = self
             .replicas

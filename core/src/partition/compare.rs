@@ -16,11 +16,12 @@ use crate::peer::notice::{Compare, Decline, Notice, predates_notices};
 use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
-/// How long to wait for the members beyond the required number. With `min_isr` 1, only they can
-/// reveal a loss.
+/// How long to wait for all ISR members to respond, in milliseconds. After that, the required
+/// number of members is enough. With `min_isr` 1, only the additional members can reveal that this
+/// replica lost records.
 const ALL_MEMBERS_MS: u64 = 2_000;
-/// Requests and declines are resent after this time, plus one millisecond for every
-/// [`PARTITIONS_PER_MS`] partitions.
+/// The interval at which comparison requests, and notices that decline leadership, are resent, in
+/// milliseconds. One millisecond is added for every [`PARTITIONS_PER_MS`] partitions.
 const REPEAT_MS: u64 = 100;
 const PARTITIONS_PER_MS: usize = 10;
 /// The maximum number of partitions in a notice. It bounds the notice's size and the duration of
@@ -73,8 +74,8 @@ impl Comparison {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
-            // Compare in the order of broker ids, so that the winner chooses itself when it repeats
-            // the comparison.
+            // Compare in the order of broker ids, so that every broker picks the same winner. The
+            // winner then also picks itself when it runs its own comparison.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -303,8 +304,8 @@ impl Replicas {
         ))
     }
 
-    /// Adopts the other members' high watermarks and log starts. The log start matters because a
-    /// lost write may have been a deletion.
+    /// Adopts the other members' high watermarks and log starts. The log start is included because
+    /// a write that this replica lost may have been a deletion of old records.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

@@ -1,11 +1,11 @@
 //! Leadership confirmation. A response from a leader's memory is valid only while no successor has
 //! taken over.
 //!
-//! The next leader is a member of the maximal ISR, which includes pending additions because the
-//! controller may have accepted them. From the moment it leads, it rejects its predecessor's
-//! requests. So if every member accepts a request that was sent after a query arrived, this broker
-//! was still the leader when the query arrived. No clock is needed. This is Raft's ReadIndex,
-//! adapted to an ISR.
+//! The next leader is always a member of the maximal ISR, which includes pending additions because
+//! the controller may have accepted them. From the moment that it leads, the new leader rejects its
+//! predecessor's replication requests. So if every member accepts a replication request that was
+//! sent after a query arrived, this broker was still the leader when the query arrived. No clock is
+//! needed. This is Raft's ReadIndex, adapted to an ISR.
 
 use super::leader::{Confirming, Leading};
 use super::replica::Replica;
@@ -85,10 +85,10 @@ impl Replicas {
         }
     }
 
-    /// Rejects an append because of the contents of this leader's log, once leadership is
-    /// confirmed. A successor's log may hold records that this one lacks, even these same records.
-    /// A producer that was wrongly told "not stored" would reuse their sequence numbers for other
-    /// records.
+    /// Rejects an append because of the contents of this leader's log. The rejection is sent only
+    /// once leadership is confirmed, because a new leader's log may hold records that this log
+    /// lacks, including the rejected records. A producer that was wrongly informed that its records
+    /// were not stored would reuse their sequence numbers for other records.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
             self.out.rest.push(Action::Acked {

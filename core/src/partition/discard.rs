@@ -1,9 +1,10 @@
 //! Discards the records of a replica that has moved to another broker (T1).
 //!
-//! A leader may add a follower to the ISR based on an earlier acknowledgement of its log, for
-//! example if the replica moves away and back before that leader notices. Such acknowledgements are
-//! valid only within their leader epoch. So the records are kept until an image without this
-//! replica has a later leader epoch than any in which the replica was a follower.
+//! A leader may add a follower to the ISR based on an acknowledgement that the follower sent
+//! earlier, for example if the replica moves away and back before that leader notices. The follower
+//! must then still have the records that it acknowledged. Acknowledgements are valid only within
+//! their leader epoch. So the records are kept until an image both omits this replica and has a
+//! later leader epoch than any in which the replica was a follower.
 
 use super::Replicas;
 use super::log::Log;

@@ -33,14 +33,14 @@ impl Epochs {
         self.starts.truncate(kept);
     }
 
-    /// Drops the epochs that end below `log_start`. The epoch of the record just before it is kept,
-    /// so that a log that has this record can still be compared.
+    /// Drops the epochs that end below `log_start`. The epoch of the record just before `log_start`
+    /// is kept, so that this log can still be compared with a log that has that record.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
         self.starts
             .drain(..self.starts.len() - self.since(log_start).len());
     }
 
-    /// Returns the epoch of the record before `offset`, and all later ones.
+    /// Returns the epoch of the record before `offset`, and all later epochs.
     pub(super) fn since(&self, offset: Offset) -> &[(LeaderEpoch, Offset)] {
         let above = self.starts.partition_point(|start| start.1 < offset);
         &self.starts[above.saturating_sub(1)..]

@@ -1,9 +1,9 @@
 //! Enforces the limit on idempotent producers across all replicas of a broker. The producers that
 //! have been idle longest are evicted first.
 //!
-//! Idle time is measured in this broker's writes, so no decision depends on a clock. Replicas of a
-//! partition may therefore evict a producer at different times. That affects only a retry that is
-//! older than everything a broker still tracks.
+//! Idle time is measured by counting this broker's writes, so no decision depends on a clock.
+//! Replicas of a partition may therefore evict a producer at different times. This matters only for
+//! a retried batch that is older than all batches that the broker still tracks.
 
 use super::Replicas;
 use super::producers::{LastUse, Producers};

@@ -110,8 +110,9 @@ impl Replicas {
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // Until a process has responded, the items sent to it start where the leader's log
-            // ended when the leader learned of that process.
+            // Until this process has responded, the leader starts its items at the log end that it
+            // had when it learned of this process. So this log is complete once it matches the
+            // leader's log up to `item.from`.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
         let Some(replica) = self.replicas.get(&item.partition) else {
@@ -121,8 +122,9 @@ impl Replicas {
         if let Some(offset) = replaced(log, item) {
             return self.refuse_other_records(item, offset);
         }
-        // The follower starts over if the leader has no older records to compare: this log ends
-        // before the leader's log start, or holds different records there.
+        // The follower discards its log and starts over if the logs disagree and the leader has no
+        // older records to compare. This happens if this log ends before the leader's log start, or
+        // holds different records at that offset.
         let agreed = agrees(log, item, rules);
         let starts_over = !agreed && item.from <= item.log_start;
         if !agreed && !starts_over {
@@ -225,8 +227,8 @@ impl Replicas {
             }
         }
         for batch in new {
-            // A shortened gap still carries the receipts of the part that this log already holds,
-            // so skip those.
+            // A gap batch whose beginning was cut off still carries the receipts of the removed
+            // part. This log already holds that part, so skip those receipts.
             for receipts in batch
                 .receipts()
                 .iter()
@@ -293,9 +295,9 @@ fn is_contiguous(item: &ReplicateItem) -> bool {
         .all(|batch| std::mem::replace(&mut end, batch.end_offset()) == batch.base_offset())
 }
 
-/// Returns an offset below this log's start at which the leader has newer records than this log had
-/// before it was trimmed. All trimmed records were committed, so only an unclean election can have
-/// replaced them.
+/// Checks whether records that this log has already trimmed were replaced on the leader. If so,
+/// returns an offset below this log's start at which the leader has a record of a newer epoch. All
+/// trimmed records were committed, so only an unclean election can have replaced them.
 fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
@@ -311,11 +313,12 @@ fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     item.batches.iter().find(newer).map(Batch::base_offset)
 }
 
-/// Returns whether the log equals the leader's below the item's batches.
+/// Returns whether this log equals the leader's log below the item's batches.
 ///
-/// Equal epochs at one offset imply the same record there and the same records before it. All
-/// records below this log's start or high watermark are committed, and therefore equal. That the
-/// leader has deleted the earlier records implies nothing about what this log holds there.
+/// If two logs have the same epoch at an offset, they have the same record there and the same
+/// records before it. All records below this log's start or high watermark are committed, and
+/// therefore equal to the leader's. If the leader has deleted its earlier records, that proves
+/// nothing about the records that this log holds at those offsets.
 fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
     if item.from > log.end {
         return false;
@@ -343,9 +346,9 @@ fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     ReplicateOutcome::Diverged { epoch, end_offset }
 }
 
-/// Returns whether the log already holds the batch. Checking the first and last record is enough.
-/// An epoch has only one writer, so equal epochs at one offset imply the same record of the same
-/// whole batch.
+/// Returns whether the log already holds the batch. It is enough to check the epochs of the first
+/// and last record. An epoch has only one writer, so two logs with the same epoch at an offset hold
+/// the same batch there.
 fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
     if batch.end_offset() > log.end {
         return false;
@@ -356,8 +359,9 @@ fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
         || (same(batch.base_offset().max(log.start)) && same(batch.end_offset() - 1))
 }
 
-/// Returns the part of a gap that the log lacks, if the log already holds the earlier part. That
-/// earlier part may still have its records in their original batches.
+/// Returns the part of a gap batch that the log lacks, if the log already covers the earlier part
+/// of the gap's offsets. In this log, that earlier part may still hold the original, uncompacted
+/// batches.
 fn lacking(log: &Log, gap: &Batch) -> Option<Batch> {
     let (epoch, end) = log.epochs.newest_up_to(gap.leader_epoch(), log.end)?;
     let within = gap.base_offset() < end && end < gap.end_offset();

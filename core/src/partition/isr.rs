@@ -84,8 +84,8 @@ impl Replicas {
         self.now.saturating_sub(self.lag_ms_max())
     }
 
-    /// Returns how long an ISR member may lag. It includes six sync allowances, because a large
-    /// commit takes six syncs.
+    /// Returns how long an ISR member may lag, in milliseconds. The health monitor's allowance for
+    /// a slow sync is added six times, because a large commit takes six syncs.
     pub(super) fn lag_ms_max(&self) -> u64 {
         self.ms(super::LAG_MS) + 6 * self.health.allowance_ms
     }
@@ -101,8 +101,9 @@ impl Replicas {
         self.health = health;
     }
 
-    /// Requests an ISR change from the controller if the rules call for one. A pending request is
-    /// replaced only if it is due to be sent `again`, or if it would be rejected.
+    /// Requests an ISR change from the controller if the rules call for one. If a request is
+    /// already pending, it is replaced only when it is due to be resent (`again`), or when the
+    /// controller would reject it.
     fn ask(&mut self, partition: TopicPartition, again: bool) {
         let (me, steady, lag_ms_max) = (self.config.me, self.steady, self.lag_ms_max());
         let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
@@ -246,8 +247,8 @@ impl Replicas {
         self.arm_lag();
     }
 
-    /// Persists the high watermarks that have moved, so that few committed records are invisible
-    /// after a restart.
+    /// Persists the high watermarks that have moved. After a restart, committed records above the
+    /// persisted high watermark are invisible at first, and this keeps their number small.
     pub(super) fn persist_due(&mut self, at: Mono) {
         if self.persist_at != Some(at) {
             return;

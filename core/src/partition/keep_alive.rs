@@ -1,9 +1,10 @@
 //! Keep-alives. There is one for each link, however many partitions share the link.
 //!
-//! A follower never depends on a keep-alive for updates. New records, a new high watermark or log
-//! start, a new registration and a leadership confirmation each wake their partition. The
-//! keep-alive detects a broken connection, and a leader that was replaced while it is cut off from
-//! the controller. It is an ordinary item without batches, for a different partition each time.
+//! A follower never depends on a keep-alive for updates. A partition sends an item immediately when
+//! it has new records, a new high watermark, a new log start, a new registration or a leadership
+//! confirmation. A keep-alive only detects two things: that the connection is broken, or that this
+//! leader was replaced while it was cut off from the controller. It is an ordinary item without
+//! batches, for a different partition each time.
 
 use super::Replicas;
 use super::replica::Replica;
@@ -12,8 +13,8 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 
 /// The interval between requests on an idle link.
 const KEEP_ALIVE_MS: u64 = 500;
-/// How long this broker's image may lag behind a follower's before all partitions are checked. It
-/// equals one heartbeat interval.
+/// How long this broker's image may lack a leader epoch that a follower reported, in milliseconds.
+/// After that, the followers of all led partitions are probed. It equals one heartbeat interval.
 const IMAGE_GRACE_MS: u64 = 250;
 
 /// The state of the `KeepAlive` and `Replaced` timers. At most one of each is pending at a time.
@@ -56,8 +57,9 @@ impl Replicas {
         }
     }
 
-    /// Probes the followers of every led partition if the image still lacks the newer epoch. A
-    /// broker that receives no images is fenced, and loses all its partitions at once.
+    /// Probes the followers of every led partition if the image still lacks the newer epoch. All
+    /// partitions are probed because a broker that receives no images gets fenced, and then loses
+    /// the leadership of all its partitions at once.
     pub(super) fn replaced_due(&mut self) {
         let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {
             return;

@@ -98,8 +98,8 @@ pub(super) struct Criteria<'a> {
     pub(super) lag_ms_max: u64,
     /// A follower can join only if it has responded since this time.
     pub(super) heard_since: Mono,
-    /// These brokers would delay every commit, so they are members only if there are too few
-    /// others.
+    /// Brokers that are far slower than their peers. They would delay every commit, so they stay in
+    /// the ISR only if there are too few other members.
     pub(super) impaired: &'a BTreeSet<BrokerId>,
 }
 
@@ -197,8 +197,8 @@ impl Progress {
         }
     }
 
-    /// Drops the loaded batches that the follower already has. Returns whether that used up the
-    /// load.
+    /// Drops the batches that were loaded from disk and that the follower already has. Returns
+    /// `true` if no loaded batches remain as a result.
     pub(super) fn drop_loaded(&mut self) -> bool {
         let Load::Ready(batches) = &mut self.load else {
             return false;
@@ -216,8 +216,8 @@ impl Progress {
         used_up
     }
 
-    /// Stops the lag timer of a member that has caught up with the log end as of the request
-    /// (`was_even`). If more records have been appended since, the timer restarts.
+    /// Stops a member's lag timer if the member has reached the log end that the leader had when it
+    /// sent the request (`was_even`). If more records have been appended since, the timer restarts.
     pub(super) fn judge_lag(&mut self, was_even: bool, is_even: bool, steady: u64) {
         if self.lag.is_some() && was_even {
             self.lag = (!is_even).then_some(Lag {
@@ -264,10 +264,10 @@ impl Leading {
 
     /// Computes the new high watermark, which is never below the current one (R3).
     ///
-    /// It is the minimum over the maximal ISR. So every member holds all committed records, whether
-    /// the controller elects from the committed ISR or from the requested one. With fewer than
-    /// `min_isr` members in the committed ISR it does not advance, because losing `min_isr - 1`
-    /// volumes must not lose a committed record (R1).
+    /// It is the minimum log end over the maximal ISR. So every member holds all committed records,
+    /// whether the controller elects the next leader from the committed ISR or from the requested
+    /// ISR. The high watermark does not advance while the committed ISR has fewer than `min_isr`
+    /// members, because losing `min_isr - 1` volumes must not lose a committed record (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
         let committed = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
         let needed = if rules.without(Weakening::CommitBelowMinIsr) {
@@ -306,8 +306,8 @@ impl Leading {
         end.max(log.high_watermark)
     }
 
-    /// Returns the offset below which no later leader can have a record, and no live follower has
-    /// one.
+    /// Returns the offset below which records are deleted on every live follower and on every
+    /// replica that could become the next leader.
     pub(super) fn low_watermark(&self, log: &Log) -> Offset {
         let counted = self
             .followers
@@ -358,9 +358,9 @@ impl Leading {
     }
 
     /// Returns whether a follower outside the ISR holds every record that may be committed. That
-    /// includes the records that this leader has committed, and all that earlier leaders may have
-    /// committed. A new leader's high watermark can lag behind theirs, but its log at the start of
-    /// its epoch holds all those records.
+    /// includes the records that this leader has committed, and all records that earlier leaders
+    /// may have committed. A new leader's high watermark can be lower than an earlier leader's, so
+    /// the follower must also reach `epoch_start`, which covers all those records.
     fn may_join(&self, id: BrokerId, log: &Log, heard_since: Mono, rules: Rules) -> bool {
         let Some(progress) = self.followers.get(&id) else {
             return false;
@@ -440,15 +440,15 @@ impl Leading {
                 .count();
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
-        // Keep lagging members if the rest cannot commit either. The fault may be this leader's,
-        // and every follower is a possible successor.
+        // Keep a lagging member if the remaining members could not commit without it either. In
+        // that case the fault may lie with this leader, and every follower is a possible successor.
         let mut lagging = self.lagging(steady, lag_ms_max);
         lagging.retain(|id| {
             commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
         });
 
-        // A fenced member would cause the whole request to be rejected, so remove it if the floor
-        // allows.
+        // A fenced member would cause the whole request to be rejected, so remove it if at least
+        // `min_isr` members remain.
         let fenced = self
             .followers
             .iter()

@@ -4,12 +4,13 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// A first offset, an exclusive end, and the number of the queue's dead letters between them.
+/// An offset range: its first offset, its exclusive end, and how many of the queue's dead letters
+/// it contains.
 pub type Span = (Offset, Offset, u64);
 
-/// Ascending offset ranges in which all dead letters of one queue are redriven. The ranges also
-/// cover other queues' records, so a shared dead-letter topic needs no more ranges than a private
-/// one.
+/// Ascending offset ranges in which all dead letters of one queue have been redriven. A range may
+/// also span records of other queues, so a dead-letter topic that several queues share needs no
+/// more ranges than a topic that one queue uses alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks(Vec<Span>);
 

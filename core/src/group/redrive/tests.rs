@@ -39,8 +39,8 @@ fn open(ledger: &mut Ledger, operation: Operation) -> Intent {
     }
 }
 
-/// A topic that accepts a producer's batch only with a higher epoch than its last one in that
-/// partition.
+/// A topic that accepts a producer's batch only if its epoch is higher than that of the producer's
+/// last batch in the same partition.
 #[derive(Default)]
 struct Topic {
     epochs: BTreeMap<(Uuid, u32), u16>,

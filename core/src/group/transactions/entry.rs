@@ -10,8 +10,8 @@ use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 
-/// The highest epoch that a producer gets. The next higher one is reserved for the marker that
-/// fences it.
+/// The highest epoch that a producer gets. The epoch above it is reserved for the marker that
+/// fences that producer.
 const EPOCH_MAX: u16 = i16::MAX as u16 - 1;
 const ID_MASK: u64 = u64::MAX >> 1;
 
@@ -38,8 +38,9 @@ pub(in crate::group) struct Entry {
     /// The producer id and epoch for the markers. Set while they are being written.
     marked: Option<ProducerEpoch>,
     participants: Participants,
-    /// The age of the incomplete transaction, or otherwise of the current state, as of
-    /// `counted_at`. An age is stored instead of a time because each coordinator has its own clock.
+    /// The age of the incomplete transaction at `counted_at`, in milliseconds. If there is no
+    /// incomplete transaction, this is the age of the current state. An age is stored instead of a
+    /// time because each coordinator has its own clock.
     age_ms: u64,
     #[serde(skip)]
     counted_at: Mono,
@@ -93,8 +94,8 @@ impl Entry {
             .saturating_add(now.saturating_sub(self.counted_at))
     }
 
-    /// Continues counting the age on another clock, and adds `passed_ms` that neither clock
-    /// counted.
+    /// Continues counting the age from `now` on a different clock. `passed_ms` is time that elapsed
+    /// between the two clocks, and is added to the age.
     pub(in crate::group) fn resume(&mut self, now: Mono, passed_ms: u64) {
         (self.age_ms, self.counted_at) = (self.age_ms.saturating_add(passed_ms), now);
     }
@@ -300,8 +301,9 @@ impl Entry {
                     return Ok(Progress::Blocked);
                 }
                 let is_open = self.state == State::Ongoing;
-                // In version 2, a producer cannot know whether a failed write began its
-                // transaction, so it may abort when none is open.
+                // In version 2 of Kafka's transaction protocol, a producer cannot know whether a
+                // failed write began its transaction. So it is allowed to abort even when no
+                // transaction is open.
                 if !is_open && (commits || !raises_epoch) {
                     return Err(InvalidState);
                 }
@@ -344,7 +346,8 @@ impl Entry {
                 id,
                 epoch: epoch + 1,
             },
-            // Ids are random, so the next id is as unlikely to be in use as any other.
+            // The epochs are used up, so switch to the next producer id. Ids are random, so the
+            // next id is as unlikely to be in use as any other.
             false => ProducerEpoch {
                 id: (id + 1) & ID_MASK,
                 epoch: 0,

@@ -1,16 +1,17 @@
 //! The headers of dead letters, and the topics in which they take effect.
 //!
-//! Workers often copy a record's headers to the records that they publish, so the headers appear in
-//! unrelated topics. They take effect only in the topic that they name, to which the record can be
-//! redriven, and in that topic's dead-letter topic.
+//! Workers often copy a record's headers to the records that they publish, so dead-letter headers
+//! also appear in unrelated topics. The headers take effect in only two topics: the topic in which
+//! the job failed, which they name, and that topic's dead-letter topic. The first is included
+//! because the record can be redriven there.
 
 use crate::access::DEAD_LETTERS;
 use crate::ids::{GroupId, TopicName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The feature level from which a group may receive all dead letters: an older coordinator would
-/// drop the setting.
+/// The feature level from which a group can be configured to receive the dead letters of all
+/// groups. An older coordinator would drop the setting.
 pub const ALL_DEAD_LETTERS_LEVEL: u16 = 8;
 /// The header that names the group in which the job failed.
 pub const GROUP_HEADER: &str = "dead-letter-group";
@@ -28,8 +29,8 @@ pub const ATTEMPTS_HEADER: &str = "dead-letter-attempts";
 pub const REASON_HEADER: &str = "dead-letter-reason";
 /// The header with the time at which the job's record was published.
 pub const PUBLISHED_HEADER: &str = "dead-letter-published-ms";
-/// The header that distinguishes two failures of one record, for example after a reset, from one
-/// dead letter that was written twice.
+/// The header with the dead letter's id. The id is the same if one dead letter was written twice.
+/// It differs if the same record failed twice, for example after a reset.
 pub const ID_HEADER: &str = "dead-letter-id";
 /// The header that marks a dead letter whose original record was removed by compaction.
 pub const COMPACTED_HEADER: &str = "dead-letter-compacted";
@@ -58,7 +59,8 @@ fn text<'a>(headers: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
     headers.get(name)?.as_str()
 }
 
-/// Returns whether `topic` is the dead-letter topic of the topic that a record's headers name.
+/// Returns whether `topic` is the dead-letter topic of the source topic that is named in a record's
+/// headers.
 pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> bool {
     let Some(origin) = text(headers, TOPIC_HEADER) else {
         return false;

@@ -68,8 +68,8 @@ impl Default for Settings {
     }
 }
 
-/// A change to [`Settings`], where the fields are documented. A field that is `None` leaves its
-/// setting unchanged.
+/// A change to [`Settings`]. See that type for the meaning of the fields. A field that is `None`
+/// leaves its setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsChange {

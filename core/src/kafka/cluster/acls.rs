@@ -1,7 +1,7 @@
 //! DescribeAcls: presents grants as Kafka access control entries.
 //!
-//! A service account is the principal `ServiceAccount:namespace/name`, the tokens of a grant are
-//! `Grant:name`, and OIDC users and their groups are `OidcUser:issuer:name` and
+//! A service account appears as the principal `ServiceAccount:namespace/name`, and the tokens of a
+//! grant appear as `Grant:name`. OIDC users and their groups appear as `OidcUser:issuer:name` and
 //! `OidcGroup:issuer:name`. No principal has the type `User`, so entries that MirrorMaker copies to
 //! a Kafka cluster cannot grant permissions there by accident.
 
@@ -12,12 +12,12 @@ use crate::kafka::codec::{Malformed, Reader, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The maximum number of entries in one response. A grant expands to the product of its principals,
-/// names and operations.
+/// The maximum number of entries in one response. A grant expands to one entry for each combination
+/// of its principals, names and operations.
 const ENTRIES_MAX: usize = 50_000;
 
-/// Values that every enum field of a filter shares: a type that the client does not know, and a
-/// wildcard.
+/// Two values that are valid in every enum field of a filter. `UNKNOWN` is a type that the client
+/// does not know, and `ANY` is a wildcard.
 const UNKNOWN: i8 = 0;
 const ANY: i8 = 1;
 /// Resource types.

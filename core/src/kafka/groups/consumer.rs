@@ -5,7 +5,8 @@ use super::super::{Code, repeats};
 use crate::group::kafka::Partitions;
 use crate::ids::TopicId;
 
-/// A `ConsumerGroupHeartbeat` request. `None` means unchanged.
+/// A `ConsumerGroupHeartbeat` request. A field that is `None` is unchanged since the previous
+/// heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The group.

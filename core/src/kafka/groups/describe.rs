@@ -208,8 +208,8 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         to.i32(0);
     }
     to.list(all, |to, (name, result)| {
-        // Only versions before 6 describe consumer protocol groups here, because older clients have
-        // no other way to see them.
+        // Groups that use the consumer protocol are reported as not found from version 6 on.
+        // Earlier versions describe them, because older clients have no other way to see them.
         let result = result.as_ref().map_err(|code| *code).and_then(|described| {
             if v >= 6 && described.has_subscribers() {
                 Err(Code::GroupIdNotFound)
@@ -220,7 +220,7 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         let (described, code) = (result.unwrap_or(&nothing), result.err());
         let summary = described.group.summary.as_ref();
         let (state, kind) = match code {
-            // A coordinator of 0.2.0 sends no summary.
+            // A coordinator that runs release 0.2.0 sends no summary.
             None if summary.is_none() && !described.group.members.is_empty() => {
                 ("Stable", CONSUMER)
             }

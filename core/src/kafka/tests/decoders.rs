@@ -7,8 +7,9 @@ use super::super::{Api, Head, admin, cluster, groups, requests, transactions};
 use proptest::prelude::*;
 use std::fmt::Debug;
 
-/// Returns the fields of a request. `field:3-5` exists in versions 3 to 5. `[ … ]` is an array of
-/// structures, `names`, `indices` and `numbers` are arrays of strings, `i32` and `i64`.
+/// Returns the layout of a request's fields. `field:3-5` means that the field exists in versions 3
+/// to 5. `[ … ]` is an array of structures. `names` is an array of strings, `indices` an array of
+/// `i32`, and `numbers` an array of `i64`.
 fn layout(api: Api) -> &'static str {
     match api {
         Api::Produce => "name i16 i32 [ name [ i32 bytes ] ]",
@@ -89,8 +90,8 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         }
         Api::OffsetDelete => groups::offsets::delete(from).map(text),
         Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
-        // The inner lists of a topic, like the names that filter its settings, do not add to the
-        // response.
+        // Leave out a topic's inner lists, such as the setting names to filter by, because they do
+        // not make the response larger.
         Api::CreateTopics => Ok(admin::create_topics(from)?
             .0
             .iter()
@@ -289,7 +290,8 @@ fn a_token_is_found_in_both_forms() {
     assert_eq!(token("pst_abc"), None);
 }
 
-/// Checks that decoding does not panic, and that its result is in proportion to the request.
+/// Checks that decoding does not panic, and that the size of its result is proportional to the size
+/// of the request.
 fn assert_bounded(frame: &[u8]) {
     assert!(
         read(frame).unwrap_or_default().len() <= 200 + 20 * frame.len(),

@@ -114,8 +114,8 @@ impl ListTransactions {
 /// A transactional id's state, and the partitions of its transaction by topic name.
 pub type Described = (Description, Vec<(String, Vec<u32>)>);
 
-/// Writes the response to DescribeTransactions, whose request is a list of names. `now_ms` is the
-/// time since the Unix epoch.
+/// Writes a DescribeTransactions response. The request has no decoder of its own, because it is
+/// only a list of names. `now_ms` is the current time in milliseconds since the Unix epoch.
 pub fn described(to: &mut Writer, all: &[(String, Result<Described, Code>)], now_ms: i64) {
     to.i32(0).list(all, |to, (id, result)| {
         to.i16(result.as_ref().err().copied().unwrap_or_default() as i16)
