@@ -1,9 +1,9 @@
 //! Typed requests between brokers, carried by [`crate::wire::link::Kind::Rpc`] frames.
 //!
 //! A request is a JSON head followed by a body, which is empty unless the variant describes it. A
-//! response has the same form; its head is a `Result` of the type that the variant names, or of a
-//! [`Problem`]. A new variant needs a new frame kind or a feature level, because an older broker
-//! closes the link on a request that it cannot parse.
+//! response has the same form. Its head is a `Result` that holds either the type that the variant
+//! names or a [`Problem`]. A new variant needs a new frame kind or a feature level, because an
+//! older broker closes the link on a request that it cannot parse.
 
 pub mod notice;
 
@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
-/// A request from one broker to another. The sender authorizes reads and imports. The controller
-/// authorizes a proposal again.
+/// A request from one broker to another. Reads and imports are authorized by the sending broker. A
+/// proposal is also authorized by the controller.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Reads committed records from the receiver's replicas. Returns a list of
@@ -37,8 +37,8 @@ pub enum Request {
     Load,
     /// Asks the controller for changes. Returns a `Result` of [`Applied`] for each, in order.
     Propose {
-        /// These are requests rather than commands, because commands are built from the
-        /// controller's image.
+        /// The requested changes. The controller converts them to commands, because a command must
+        /// be built from the controller's own image.
         changes: Vec<Change>,
         /// The principal that requested the changes. `None` for the brokers' own requests, and
         /// while grants are not enforced.
@@ -53,7 +53,7 @@ pub enum Request {
     ImportRecords {
         /// A partition that the receiver leads.
         partition: TopicPartition,
-        /// The required log end before the import.
+        /// The offset at which the log must end before the import.
         from: Offset,
         /// The log end after the import, if it is not the end of the last batch.
         end: Option<Offset>,
@@ -92,23 +92,23 @@ pub enum Request {
         /// The partitions to search, which the receiver leads.
         partitions: Vec<u32>,
     },
-    /// Reads a record that [`Request::LookUp`] found. Returns nothing, with a plain batch of that
-    /// record as the body.
+    /// Reads a record that [`Request::LookUp`] found. The response head holds no value, and the
+    /// body is a plain batch with that record.
     ReadRecord(TopicPartition, Offset),
     /// Returns the approximate size in bytes of these offset ranges in the receiver's replicas.
     /// Counting may stop at the given number of bytes.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
-    /// Searches the receiver's in-sync replicas for an idempotency key, once it has this image.
-    /// Returns an optional [`crate::dedup::KeyUse`] and the receiver's image. Needs
-    /// [`crate::dedup::DEDUP_LEVEL`].
+    /// Waits until the receiver has applied the given image, then searches its in-sync replicas for
+    /// an idempotency key. Returns an optional [`crate::dedup::KeyUse`] and the position of the
+    /// receiver's image. Needs [`crate::dedup::DEDUP_LEVEL`].
     FindKey(KeyHash, At),
     /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
     ListEpochs(TopicPartition),
     /// Returns the partition, producer and first offset of the oldest open transaction in each
     /// partition that the receiver leads. Needs [`crate::group::transactions::TRANSACTIONS_LEVEL`].
     ListOpenTransactions,
-    /// Returns the partition and bytes of the receiver's largest replicas. The receiver must
-    /// support [`crate::control::image::BALANCE_LEVEL`].
+    /// Returns the receiver's largest replicas, each as its partition and its size in bytes. The
+    /// receiver must support [`crate::control::image::BALANCE_LEVEL`].
     ReplicaSizes,
     /// Returns each [`crate::active_producers::ActiveProducer`] of the receiver's replica. Needs
     /// [`crate::group::transactions::TRANSACTIONS_LEVEL`].
@@ -119,7 +119,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns whether a lost response leaves the outcome unknown.
+    /// Returns whether the request changes state, in which case a lost response leaves its outcome
+    /// unknown.
     pub fn is_write(&self) -> bool {
         matches!(
             self,
@@ -135,26 +136,26 @@ pub struct Fetch {
     pub partitions: Vec<FetchPartition>,
     /// Maximum number of records.
     pub records_max: u32,
-    /// Approximate maximum size. At least one batch is returned, except that 0 requests only
-    /// watermarks.
+    /// The approximate maximum size of the response in bytes. At least one batch is returned even
+    /// if it is larger. A value of 0 requests only watermarks.
     pub bytes_max: usize,
-    /// How long a request for watermarks waits for one of the partitions to have a record or to
-    /// change its leader.
+    /// For a request for watermarks only: how long to wait until one of the partitions has a record
+    /// to read or gets a new leader.
     pub wait_ms: u64,
     /// Whether a follower first catches up with the writes that the leader has acknowledged, if the
     /// read would reach the end of its replica.
     pub newest: bool,
-    /// Whether the reader gets batches as they are stored, and decides for itself what to do at an
-    /// offset outside the log. A follower then serves only offsets that it knows to be committed.
+    /// If true, the reader gets batches exactly as they are stored, and handles an offset outside
+    /// the log itself. A follower then serves only offsets that it knows to be committed.
     pub exact: bool,
-    /// How far an `exact` reader reads. Other readers get only non-transactional records and
-    /// records of committed transactions.
+    /// The isolation level, which applies only if `exact` is set. Without `exact`, the reader gets
+    /// only non-transactional records and records of committed transactions.
     #[serde(default)]
     pub isolation: Isolation,
 }
 
 impl Fetch {
-    /// Returns where this reader's records end in a replica.
+    /// Returns the end of the offsets that this fetch may read from a replica.
     pub fn readable_end(&self, view: &ReplicaView) -> Offset {
         match self.exact {
             true => self.isolation.end(view.high_watermark, view.last_stable()),
@@ -179,7 +180,8 @@ pub type FetchedPartition = (usize, Result<PageHead, Box<Problem>>);
 /// The state of the replica that served a partition of a [`Fetch`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PageHead {
-    /// The requested offset, or a later one if the reader has no records before that.
+    /// The requested offset, or a later offset if the offsets in between hold no records for this
+    /// reader.
     pub from: Offset,
     /// The first retained offset.
     pub log_start: Offset,
@@ -198,7 +200,7 @@ pub struct PageHead {
     /// watermark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_stable: Option<Offset>,
-    /// The aborted transactions among its batches, for [`Isolation::ReadCommitted`].
+    /// The aborted transactions in the returned batches, for [`Isolation::ReadCommitted`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborted: Vec<Aborted>,
 }
@@ -247,7 +249,7 @@ pub enum Change {
     /// Changes a topic.
     Topic {
         name: TopicName,
-        /// Apply only if the topic has no owner, or this one.
+        /// The change is applied only if the topic has this owner or no owner.
         owner_uid: Option<String>,
         change: Box<TopicChange>,
         /// Additional settings that `change` has no field for.
@@ -298,7 +300,8 @@ pub enum TopicChange {
     Create {
         /// The topic's settings.
         request: CreateTopicRequest,
-        /// Chosen once, so that a retried proposal refers to the same topic.
+        /// The new topic's id. It is chosen once, so that a retried proposal refers to the same
+        /// topic.
         id: TopicId,
         /// Whether to replace the owner of an existing topic.
         take_ownership: bool,

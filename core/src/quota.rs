@@ -3,7 +3,8 @@
 //! Each broker counts tenants' local usage, and fetches the other brokers' [`Report`]s about once a
 //! second. Stored bytes and connections are summed over all recent reports. Reports carry running
 //! totals of the bytes published and read, so a duplicate report counts nothing twice, and the next
-//! report makes up for a lost one. Nothing is persisted, so a restarted broker begins without debt.
+//! report makes up for a lost one. A tenant that has used more bytes than its rate allows is *in
+//! debt*. Nothing is persisted, so a restarted broker forgets all debts.
 
 mod limiter;
 #[cfg(test)]
@@ -116,10 +117,10 @@ pub struct Used {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Flow {
-    /// Since the broker started, or the tenant was created.
+    /// The bytes counted since the broker started or the tenant was created.
     total_bytes: u64,
     bytes_per_second: u64,
-    /// Whether that broker is making clients wait for this quota.
+    /// Whether the reporting broker is throttling clients because of this quota.
     is_throttled: bool,
 }
 
@@ -156,7 +157,7 @@ struct Account {
     elsewhere: Usage,
     /// Indexed by [`Rate`].
     limiters: [Limiter; 2],
-    /// The running totals of the last measurements.
+    /// The time and the running byte totals of each recent measurement.
     samples: VecDeque<(Mono, [u64; 2])>,
     throttled: BTreeMap<Quota, u64>,
 }
@@ -179,10 +180,11 @@ impl Ledger {
         }
     }
 
-    /// Admits a request of any size, unless the tenant is in debt.
+    /// Admits a request of any size, unless the tenant is in debt, which means that it has exceeded
+    /// its rate.
     ///
     /// # Errors
-    /// Fails if the tenant is in debt. The error has the time until the debt is repaid.
+    /// Fails if the tenant is in debt. The error includes the time until the debt is repaid.
     pub fn check_rate(&mut self, now: Mono, tenant: &str, rate: Rate) -> Result<(), Exceeded> {
         let Some(account) = self.accounts.get_mut(tenant) else {
             return Ok(());
@@ -322,9 +324,9 @@ impl Ledger {
         used.filter(|(_, used)| *used != Used::default()).collect()
     }
 
-    /// Stores another broker's report, and debits the usage since its previous report. A broker's
-    /// first report only sets the baseline, and so does a total that has decreased because that
-    /// broker restarted.
+    /// Stores another broker's report, and debits the usage since that broker's previous report.
+    /// Nothing is debited for a broker's first report, or for a total that has decreased because
+    /// the broker restarted. Such a total only becomes the new baseline.
     pub fn merge(&mut self, now: Mono, from: BrokerId, report: Report) {
         if let Some((then, previous)) = self.reports.get(&from) {
             let elapsed_ms = now.saturating_sub(*then).max(DEBITED_MS_MAX);
@@ -347,8 +349,8 @@ impl Ledger {
         self.reports.insert(from, (now, report));
     }
 
-    /// Applies the stored bytes, connections and demand of the reports that were merged, and
-    /// forgets those that are too old.
+    /// Discards reports that are too old. From the remaining reports, recomputes each tenant's
+    /// usage on the other brokers, and how many of those brokers are throttling the tenant.
     pub fn sum_reports(&mut self, now: Mono) {
         self.reports
             .retain(|_, (then, _)| now.saturating_sub(*then) <= REPORT_AGE_MS_MAX);

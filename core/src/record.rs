@@ -138,7 +138,8 @@ pub enum BatchError {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch {
     bytes: Bytes,
-    /// Present only while the batch is in transit to a leader or a follower.
+    /// The receipts for idempotency keys. They are present only while the batch is in transit to a
+    /// leader or a follower.
     receipts: Option<Arc<[Receipts]>>,
 }
 
@@ -244,7 +245,7 @@ impl Batch {
         Ok(batch)
     }
 
-    /// A sparse batch may lack any of its frames.
+    /// Validates the frames and their offset deltas. Only a sparse batch may skip offsets.
     fn check_frames(&self) -> Result<(), BatchError> {
         let (mut at, mut next) = (HEADER_BYTES, 0);
         while at < self.bytes.len() {
@@ -342,8 +343,8 @@ impl Batch {
         self.flags() == 0
     }
 
-    /// Iterates over the records of a plain batch in order. Other batches have no records to
-    /// borrow, and must first be converted with [`Batch::plain`].
+    /// Iterates over the records of a plain batch in order. Any other batch must first be converted
+    /// with [`Batch::plain`], because its records cannot be borrowed from its bytes.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.starts().map(|start| self.record_at(start))
     }
@@ -373,7 +374,8 @@ impl Batch {
         let headers_end = key_end + u32_at(&self.bytes, at + 17) as usize;
         Record {
             offset: self.base_offset() + u64::from(u32_at(&self.bytes, at + 4)),
-            // Until the leader places the batch, its base timestamp is whatever a client sent.
+            // Until the leader assigns the batch's offsets and timestamp, the base timestamp is an
+            // arbitrary value from the client.
             timestamp_ms: base_timestamp.saturating_add(i64::from(u32_at(&self.bytes, at + 8))),
             key: (kind & KIND_HAS_KEY != 0).then(|| &self.bytes[at + FRAME_BYTES..key_end]),
             headers: &self.bytes[key_end..headers_end],
@@ -387,7 +389,8 @@ impl Batch {
     }
 }
 
-/// Returns where the frame at `at` ends if it lies within the bytes and its parts fit into it.
+/// Returns the end of the frame that starts at `at`. Returns `None` if the frame is malformed, for
+/// example if it extends past `bytes` or is too short for its key and headers.
 fn frame_end(bytes: &[u8], at: usize) -> Option<usize> {
     if bytes.len() < at.checked_add(FRAME_BYTES)? {
         return None;

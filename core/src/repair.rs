@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Returns the batch if it is a valid replacement for the first of the `wanted` offsets in a log
-/// with these epoch starts (R2). Replicas merge gaps differently, so a gap is trimmed to the
+/// Checks whether a batch from another replica can replace corrupt data at the start of `wanted`,
+/// and returns the batch if so. The batch must have the leader epoch that the local log has at that
+/// offset according to `epochs` (R2). Replicas merge gaps differently, so a gap is trimmed to the
 /// `wanted` offsets.
 pub fn fitted(
     batch: Batch,
@@ -58,7 +59,8 @@ pub struct CoverageRequest {
     pub cluster: ClusterId,
 }
 
-/// Which partitions of a broker with a corrupt volume another broker holds.
+/// A broker's response to a broker with a corrupt volume. It lists which of that broker's
+/// partitions the responding broker also holds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Coverage {
     /// The committed image that the other fields are based on.
@@ -66,15 +68,15 @@ pub struct Coverage {
     /// How many voters the cluster has.
     voters: usize,
     is_voter: bool,
-    /// The partitions for which the sender is in sync, and knows of no corrupt batch.
+    /// The partitions for which the responding broker is in sync and knows of no corrupt batch.
     held: Vec<TopicPartition>,
     /// The other partitions, with their names.
     lacking: Vec<(TopicPartition, String)>,
 }
 
 impl Coverage {
-    /// Returns the coverage of broker `me`. Returns `None` until the corrupt broker is fenced,
-    /// because until then it could still become a partition's only in-sync replica.
+    /// Returns the coverage of broker `me`. Returns `None` until broker `corrupt` is fenced,
+    /// because an unfenced broker could still become a partition's only in-sync replica.
     pub fn of(
         image: &Image,
         me: BrokerId,
@@ -109,7 +111,8 @@ impl Coverage {
 /// Why a corrupt volume must be kept.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StillNeeded {
-    /// A new volume has no vote, so the other voters must be a majority.
+    /// A broker loses its vote when its volume is replaced, so the other voters must form a
+    /// majority without it.
     #[error("no majority of the voters has confirmed that the cluster works without this broker")]
     NoMajority,
     /// Committed records may exist only on this volume.
@@ -136,7 +139,8 @@ pub fn may_replace_volume(
         .values()
         .max_by_key(|coverage| coverage.at)
         .ok_or(StillNeeded::NoMajority)?;
-    // A broker with an older image may have left an ISR since.
+    // Use only the responses that are based on the newest image. A broker with an older image may
+    // have been removed from an ISR without knowing it.
     let current = || {
         responses
             .values()

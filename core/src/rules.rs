@@ -7,60 +7,66 @@
 pub enum Weakening {
     /// Classic Bully: win without a majority (`split_brain_classic_bully`).
     NoMajority,
-    /// Accept COORDINATOR and HEARTBEAT of any epoch (`late_coordinator_message`).
+    /// Brokers accept COORDINATOR and HEARTBEAT messages of any epoch (`late_coordinator_message`).
     ObeyStaleCoordinator,
     /// Respond before the promise is synced (`promise_forgotten_on_crash`).
     PromiseNotPersisted,
     /// Grant one epoch to several candidates (`double_vote_same_epoch`).
     DoubleVote,
-    /// The winner keeps its own image (`winner_keeps_own_stale_image`).
+    /// The winner of an election keeps its own image, even if a voter has a newer one
+    /// (`winner_keeps_own_stale_image`).
     KeepOwnImage,
-    /// The freshest image is the one with the highest version (`compare_version_without_epoch`).
+    /// Images are compared by version alone, ignoring their epochs
+    /// (`compare_version_without_epoch`).
     CompareVersionOnly,
     /// Apply ACCEPT messages of older epochs (`zombie_proposal_unfenced`).
     NoEpochFence,
-    /// Count an adopted image as committed under its old tag (`figure8_old_tag`).
+    /// A new controller commits the image that it adopted under the image's old epoch and version,
+    /// instead of under its own epoch (`figure8_old_tag`).
     NoBarrier,
     /// Apply images before they are committed (`act_before_commit`).
     ApplyUncommitted,
     /// A voter with a new volume keeps its vote (`amnesiac_voter`).
     AmnesiacVoter,
-    /// A promise is made to a broker id, regardless of the broker's volume
-    /// (`founder_replaced_while_founding`).
+    /// A voter's promise is bound only to the candidate's broker id, and not to the candidate's
+    /// volume (`founder_replaced_while_founding`).
     PromiseNamesBroker,
     /// An older copy of a volume is trusted as the current volume (`pv_rollback`).
     OldCopyTrusted,
     /// A broker accepts images of feature levels that it does not know
     /// (`mixed_version_drops_field`).
     AnyFeatureLevel,
-    /// Any majority of empty voters may found a cluster (`two_amnesiacs_found_a_cluster`).
+    /// Any majority of voters with empty volumes may create a new cluster
+    /// (`two_amnesiacs_found_a_cluster`).
     GenesisByMajority,
-    /// Empty founders create a cluster without regard to other brokers
-    /// (`sole_founder_loses_its_volume`).
+    /// Founding voters with empty volumes create a new cluster without first checking with the
+    /// other known brokers (`sole_founder_loses_its_volume`).
     OnlyFoundersAsked,
-    /// An ACCEPT of its own epoch does not end a candidacy
+    /// A candidate keeps campaigning after it receives another broker's ACCEPT for the same epoch
     /// (`candidate_survives_same_epoch_accept`).
     CandidateSurvivesAccept,
     /// The leader drops members from its ISR before the change is committed
     /// (`isr_shrunk_before_commit`).
     ShrinkBeforeCommit,
-    /// A replica whose addition to the ISR was requested does not count until the leader learns of
-    /// the change (`isr_expansion_not_counted`).
+    /// After a leader requests that a replica be added to the ISR, it does not wait for that
+    /// replica's acks until it learns that the change is committed (`isr_expansion_not_counted`).
     PendingNotCounted,
-    /// A follower joins the ISR at the high watermark, regardless of where the leader's epoch
-    /// starts (`join_against_hw_only`).
+    /// A follower joins the ISR as soon as it reaches the high watermark, even if it has not
+    /// reached the start of the leader's epoch (`join_against_hw_only`).
     JoinAtHighWatermark,
     /// Followers truncate to their high watermark on a new epoch (`truncate_to_hw`).
     TruncateToHighWatermark,
     /// Followers compare log ends only, not epochs (`fast_leader_change_divergence`).
     NoEpochSearch,
-    /// Followers ack their own log end (`ack_counts_unverified_suffix`).
+    /// Followers acknowledge their own log end, instead of the offset up to which their log is
+    /// proven to match the leader's (`ack_counts_unverified_suffix`).
     AckOwnLogEnd,
     /// Followers accept replication items from older leaders (`follower_ignores_leader_epoch`).
     IgnoreLeaderEpoch,
     /// A wiped replica stays in its ISRs (`wiped_replica_still_in_isr`).
     WipedStaysInIsr,
-    /// Acks and ISR requests are not bound to a registration (`join_request_outlives_restart`).
+    /// Acks and ISR change requests remain valid after their broker has restarted and registered
+    /// again (`join_request_outlives_restart`).
     NoBrokerEpoch,
     /// The ISR may shrink below `min_isr` (`last_replica_standing`).
     NoIsrFloor,
@@ -68,7 +74,7 @@ pub enum Weakening {
     CommitBelowMinIsr,
     /// A replica outside the ISR may replace a dead leader.
     UncleanElection,
-    /// A move of replicas ends before the added ones are in sync.
+    /// A replica move completes before the added replicas are in sync.
     MoveWithoutSync,
     /// A replica that is moved off a draining broker immediately counts as in sync on its new
     /// broker.
@@ -86,8 +92,8 @@ pub enum Weakening {
     NoSequenceCheck,
     /// A leader confirms its leadership without proof (`replaced_leader_answers_from_memory`).
     UnprovenLeadership,
-    /// A leader rejects records based on the contents of its log, without proof that it still leads
-    /// (`replaced_leader_denies_a_record`).
+    /// A leader rejects records based on the contents of its log, without first confirming that it
+    /// is still the leader (`replaced_leader_denies_a_record`).
     UnprovenRefusal,
     /// Retention deletes records that are not committed.
     TrimUncommitted,
@@ -105,7 +111,8 @@ pub enum Weakening {
     DiscoveryReplaces,
     /// Leaders append a transaction's records without checking that it is still open.
     UnverifiedTransactions,
-    /// Leaders append a marker again, so that it ends the producer's next transaction.
+    /// Leaders append a resent marker a second time, which wrongly ends the producer's next
+    /// transaction.
     RepeatedMarkers,
     /// A coordinator writes markers before its decision is committed.
     MarkersBeforeDecision,
@@ -115,10 +122,11 @@ pub enum Weakening {
     UnfencedTransactions,
     /// A restarted replica leads without comparing its log (`log_loses_its_end`).
     NoLogComparison,
-    /// A restarted replica leads alone once it has waited for the others
-    /// (`intact_replica_returns_late`).
+    /// A restarted replica leads once its wait for the other replicas times out, even if it has
+    /// compared its log with none of them (`intact_replica_returns_late`).
     ComparisonTimesOut,
-    /// Logs are compared by the epochs of their records alone (`damage_undoes_a_truncation`).
+    /// Logs are compared only by the epochs of their records, ignoring which leader last verified
+    /// each log (`damage_undoes_a_truncation`).
     NoVerifiedEpoch,
     /// After a restart of all voters, the first majority elects a controller without waiting for
     /// the other voters (`voter_forgets_during_a_full_restart`).
@@ -132,14 +140,16 @@ pub enum Weakening {
     AbsoluteSlowness,
     /// Timeouts do not grow with measured delays and failed elections (`all_disks_are_slow`).
     FixedTimeouts,
-    /// A recurring fault does not delay its broker's return (`disk_is_slow_again_and_again`).
+    /// A broker whose fault keeps recurring is considered healthy again as quickly as after its
+    /// first fault (`disk_is_slow_again_and_again`).
     NoReturnDelay,
     /// A leader removes followers from the ISR although it could not commit without them
     /// (`leader_reaches_no_follower`).
     FollowersBlamed,
     /// A write that never completes is not treated as a fault (`leader_disk_hangs`).
     NoWatchdog,
-    /// A broker without a controller trusts its view of all partitions (`broker_is_cut_off`).
+    /// A broker that has lost contact with the controller keeps serving all partitions as if its
+    /// state were current (`broker_is_cut_off`).
     NeverDetached,
     /// Any response of a peer counts as contact, even if this broker is fenced
     /// (`fenced_broker_reaches_its_replicas`).
@@ -147,17 +157,17 @@ pub enum Weakening {
     /// A broker with a controller keeps serving its clients, even if it cannot reach their
     /// partitions' leaders (`broker_reaches_only_the_controller`).
     LinksIgnored,
-    /// A broker without a controller assumes that others serve without it
-    /// (`controller_majority_is_lost`).
+    /// A broker that has lost contact with the controller assumes, without evidence, that the other
+    /// brokers are serving clients without it (`controller_majority_is_lost`).
     ExcludedBySilence,
     /// A corrupt batch is replaced by any batch with its offsets
     /// (`repair_meets_a_diverged_replica`).
     RepairFromAnyEpoch,
-    /// A corrupt volume is given up although a partition has no other in-sync replica
+    /// A broker discards its corrupt volume although it is the only in-sync replica of a partition
     /// (`corrupt_volume_has_the_only_replica`).
     ReplaceOnlyReplica,
-    /// A corrupt volume is given up although its vote is needed
-    /// (`corrupt_volume_has_a_needed_vote`).
+    /// A broker discards its corrupt volume, and so loses its vote, although the other voters
+    /// cannot form a majority without it (`corrupt_volume_has_a_needed_vote`).
     ReplaceNeededVoter,
 }
 

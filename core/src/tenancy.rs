@@ -2,8 +2,8 @@
 //! consumers without a group. The ids of delayed publishes, which brokers choose, are tagged with
 //! their tenant.
 //!
-//! A tenant's ids are translated before they reach a partition or a coordinator, which therefore
-//! know nothing about tenants.
+//! A tenant's ids are translated before they reach a partition or a coordinator, so partitions and
+//! coordinators know nothing about tenants.
 
 use crate::group::GroupReply;
 use crate::ids::{ConsumerId, Reader};
@@ -34,7 +34,8 @@ fn producer_id(tenant: &str, producer: Producer) -> Uuid {
         .chain_update(tenant)
         .finalize();
     let id = uuid::Builder::from_custom_bytes(*digest.first_chunk().expect("32 bytes")).into_uuid();
-    // Kafka producers have their own sequence rules and 63-bit ids.
+    // A Kafka producer's id must map to another Kafka id, which has 63 bits, because Kafka
+    // producers have their own sequence rules.
     if producer.is_kafka() {
         Producer::kafka_id(id.as_u64_pair().0 >> 1)
     } else {
@@ -78,7 +79,8 @@ pub fn scoped_consumer(tenant: &str, consumer: Option<&ConsumerId>) -> ConsumerI
     id.expect("the controller accepts only short, plain tenant names")
 }
 
-/// Returns the tenant whose offsets are stored under a reader.
+/// Returns the tenant that a reader belongs to, if the reader is a consumer with a tenant-scoped
+/// id.
 pub fn tenant_of_reader(reader: &Reader) -> Option<&str> {
     let Reader::Consumer(consumer) = reader else {
         return None;
@@ -95,8 +97,9 @@ pub fn lacks_offsets(joined: &GroupReply) -> bool {
     matches!(joined, GroupReply::Joined { partitions, positioned, .. } if positioned.len() < partitions.len())
 }
 
-/// For partitions without a committed offset, fills in the offsets that the consumer had before its
-/// principal became a member of a tenant.
+/// Fills in the partitions of `own` that have no committed offset with the offsets from `earlier`.
+/// Those are the offsets that the consumer committed before its principal became a member of a
+/// tenant.
 pub fn inherit_offsets(own: &mut GroupReply, earlier: &GroupReply) {
     let GroupReply::Joined {
         partitions,

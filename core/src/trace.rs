@@ -1,6 +1,7 @@
 //! The format of W3C Trace Context, which brokers and clients put into the headers of records.
 
-/// Checks `version-trace-span-flags`. Versions after 00 may have further fields.
+/// Returns whether `text` is a valid `traceparent` value of the form `version-trace-span-flags`.
+/// Versions after 00 may have further fields.
 pub fn is_traceparent(text: &str) -> bool {
     let is_hex = |field: &str, digits: usize| {
         field.len() == digits

@@ -54,10 +54,10 @@ pub struct Config {
     pub port: u16,
     /// A second port on the same host, for metrics and probes only.
     pub metrics_port: Option<u16>,
-    /// Signs pushes and authenticates registrations. Without it, the service listens only on
-    /// loopback.
+    /// The secret that signs pushes to brokers and authenticates their registrations. Without a
+    /// secret, the service listens only on loopback.
     pub secret: Option<PeerSecret>,
-    /// The broker map is neither pushed nor served without TLS.
+    /// If true, the broker map is pushed and served only over TLS.
     pub tls_only: bool,
     /// The founding voters of a new cluster, which the service sends to brokers.
     pub genesis_voters: Option<Vec<BrokerId>>,

@@ -67,9 +67,9 @@ impl Pusher {
         })
     }
 
-    /// Sends the current map, and then every later one, to the broker at `peer_url`. Of the maps
-    /// that appear while a push is in flight, only the newest is sent. Returns when `maps` is
-    /// closed.
+    /// Sends the current map, and then every later map, to the broker at `peer_url`. If the map
+    /// changes several times while a push is in flight, only the newest version is sent next.
+    /// Returns when `maps` is closed.
     ///
     /// # Cancel safety
     /// May be dropped at any time. A request in flight may or may not have arrived.

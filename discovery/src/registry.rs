@@ -1,4 +1,5 @@
-//! The rules by which registrations change the registry. Pure: time is an argument.
+//! The rules by which registrations change the registry. This module does no IO, and takes the time
+//! as an argument.
 
 use pubsub_core::Mono;
 use pubsub_core::contact::Membership;
@@ -100,7 +101,8 @@ impl Registry {
         }
     }
 
-    /// Stores the report of a serving controller, and returns the last one unless it has expired.
+    /// Stores `report` if it comes from a serving controller. Returns the most recently stored
+    /// report, unless that report has expired.
     pub fn exchange_membership(
         &mut self,
         now: Mono,

@@ -41,7 +41,7 @@ enum Request {
     },
 }
 
-/// The task has exited, so the process is about to exit too.
+/// The error returned when the registry task has exited. The process is then about to exit too.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the service is stopping")]
 pub(crate) struct Stopping;

@@ -1,8 +1,8 @@
 //! Sends brokers the data that they need to verify service account tokens: Kubernetes' signing
 //! keys, its issuer and audiences, and the existing accounts.
 //!
-//! Each pass compares this with the brokers' copy, so a cluster that has lost its volumes gets
-//! everything again.
+//! Each pass compares this data with the brokers' copy, so a cluster that has lost its volumes
+//! receives all of the data again.
 
 mod roll;
 
@@ -36,7 +36,8 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 const PERIOD: Duration = Duration::from_secs(5);
 /// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(20);
-/// A watch is renewed this often, which bounds how long a dead connection can hide a deletion.
+/// The interval in seconds at which a watch is renewed. It bounds how long an account's deletion
+/// can go unnoticed because of a dead connection.
 const WATCH_SECONDS: u32 = 25;
 /// The time limit for reading pending watch events before a pass.
 const CATCH_UP: Duration = Duration::from_millis(200);
@@ -50,15 +51,16 @@ type Account = PartialObjectMeta<ServiceAccount>;
 struct Accounts {
     context: Arc<Context>,
     client: Client,
-    /// One for each watch.
+    /// The known service accounts, with one entry for each watch.
     rolls: Vec<Roll>,
-    /// The operator's own token, which Kubernetes renews.
+    /// The file with the operator's own token, which Kubernetes renews.
     token_file: Option<String>,
     /// The document that was sent last. Brokers of version 0.2.0 cannot return their copy.
     sent: Option<AccountKeys>,
 }
 
-/// Runs until it is dropped, which is safe at any point.
+/// Keeps the brokers' signing keys and account lists up to date. Runs until the future is dropped,
+/// which is safe at any point.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let place = &context.config.place;
     let scopes: BTreeSet<Option<String>> = match &place.watched {
@@ -129,8 +131,8 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
                 "brokers may lack signing keys or accept revoked tokens; retrying"
             );
         }
-        // Retry sooner after a failure, because starting brokers reject every pod until they have
-        // the keys.
+        // Retry sooner after a failure, because newly started brokers reject every pod's token
+        // until they have the keys.
         wait = if failure.is_some() {
             PERIOD / 2
         } else {
@@ -159,7 +161,8 @@ fn record(roll: &mut Roll, event: watcher::Event<Account>) {
 
 impl Accounts {
     async fn pass(&mut self) -> anyhow::Result<()> {
-        // The lists are current as of now; the requests below may take a while.
+        // Read the time first. The account lists are current now, but the requests below may take a
+        // while.
         let now_ms = Timestamp::now().as_millisecond();
         // Skip clusters without authentication. Sending keys for the first time raises the feature
         // level, which locks out older brokers.
@@ -237,17 +240,20 @@ impl Accounts {
             None => Value::Null,
         };
         document.audiences = texts(&claims["aud"]);
-        // The discovery document has a new issuer before the operator's token is renewed, but
-        // access to it may be restricted.
+        // After the issuer changes, the OpenID discovery document shows the new issuer earlier than
+        // the operator's token does. Errors are ignored, because access to the document may be
+        // restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
         // Keep former issuers, because pods keep their tokens for a while after the issuer changes.
-        // If no key matches, this is a different Kubernetes cluster, so they are dropped.
+        // However, if the brokers hold none of the current keys, their issuers belong to a
+        // different Kubernetes cluster and are dropped.
         let same_cluster =
             held.filter(|held| held.keys.iter().any(|key| document.keys.contains(key)));
         document.issuers = same_cluster
             .map(|held| held.issuers.clone())
             .unwrap_or_default();
-        // A token without an audience is a legacy one, whose issuer no current token has.
+        // If the operator's token has no audience, it is a legacy token. Its issuer is ignored,
+        // because current tokens do not use that issuer.
         let own = texts(&claims["iss"])
             .into_iter()
             .filter(|_| !document.audiences.is_empty());

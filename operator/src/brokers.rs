@@ -1,10 +1,11 @@
 //! The operator's requests to the brokers.
 //!
-//! One task observes topics, and serves all waiting callers together. It requests a few topics
-//! individually, and many topics as one list. Reconciling a thousand topics together therefore
-//! costs a few dozen requests, and every observation is still newer than the call that requested
-//! it. Only a failure is also returned to callers that arrive shortly afterwards. Otherwise each of
-//! a thousand topics would wait for unresponsive brokers.
+//! One task reads the state of topics, and serves all waiting callers together. If few topics are
+//! wanted, it requests each individually. Otherwise it requests the list of all topics. Reconciling
+//! a thousand topics together therefore costs a few dozen requests, and every observation is still
+//! newer than the call that requested it. The exception is a failure, which is cached briefly and
+//! also returned to later callers. Otherwise each of a thousand topics would wait for unresponsive
+//! brokers.
 
 pub mod work;
 
@@ -39,10 +40,10 @@ const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The number of groups that are requested concurrently.
 const GROUPS_AT_ONCE: usize = 8;
-/// The maximum number of groups to request in one round.
+/// The maximum number of groups to request in one call of `Brokers::groups`.
 const GROUPS_MAX: usize = 1_000;
-/// The time limit for one round. Each group whose coordinator is unavailable takes the full retry
-/// time of a request.
+/// The time limit for requesting all groups. It is needed because each group whose coordinator is
+/// unavailable takes the full retry time of a request.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(30);
 
 struct Ask {
@@ -188,8 +189,9 @@ impl Brokers {
     /// # Cancel safety
     /// Same as [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
-        // The brokers' guard also passes for an unmanaged topic, which an object that was refused
-        // must not mark as its own.
+        // Check the owner first, because the brokers' ownership check also passes for a topic
+        // without an owner. An object that was refused such a topic must not assign the topic to
+        // its own namespace.
         if self
             .observe(topic)
             .await?
@@ -360,8 +362,8 @@ impl Looker {
     ) -> Result<(Arc<Observed>, BTreeMap<String, TopicDescription>), CallError> {
         let facts = self.cluster().await?;
         let admin = self.client.admin();
-        // Without a controller, a broker cannot confirm that an unknown topic is missing, but it
-        // can still return its list.
+        // Without a controller, a broker cannot confirm that a topic does not exist, but it can
+        // still return its list of topics.
         if asks.len() > SINGLE_MAX || !facts.controller {
             let answer = self
                 .client
@@ -430,8 +432,8 @@ impl Looker {
 
     async fn ask_cluster(&self) -> Result<Observed, CallError> {
         let list = self.client.admin().brokers().await?;
-        // Learn the brokers' own addresses. A single load-balanced address reaches all of them, but
-        // may also route to a broker that has just vanished.
+        // Learn the brokers' individual addresses. A load-balanced address reaches all brokers, but
+        // may also route to a broker that has just failed.
         self.client
             .transport()
             .learn(list.brokers.iter().map(|broker| &broker.api_base));

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 /// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Annotates new claims until it is dropped, which is safe at any point.
+/// Annotates new claims periodically. Runs until the future is dropped, which is safe at any point.
 pub(crate) async fn follow(context: Arc<Context>) {
     let Some(statefulset) = context.config.statefulset.as_deref() else {
         return;
@@ -45,8 +45,8 @@ async fn annotate_claims(context: &Context, statefulset: &str) -> Result<(), kub
     for ordinal in 0..replicas.unwrap_or_default() {
         let name = format!("data-{statefulset}-{ordinal}");
         let claim = match claims.get_metadata(&name).await {
-            // The chart permits only the claims within broker.replicaCount, and none without
-            // persistence.
+            // The chart's Role grants access only to the first `broker.replicaCount` claims, and to
+            // no claims if persistence is disabled.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => continue,
             found => found?,
         };

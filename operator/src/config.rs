@@ -171,8 +171,8 @@ pub struct Config {
     pub place: Installation,
     /// Namespaces whose Topics may adopt topics that belong to no namespace.
     pub adopters: Watched,
-    /// With tenancy, the namespaces that are served without being tenants. All namespaces are
-    /// watched then.
+    /// If tenancy is enabled, the namespaces whose resources are reconciled although they are not
+    /// tenants. With tenancy, all namespaces are watched.
     pub tenancy: Option<Watched>,
     /// Addresses of brokers.
     pub brokers: Vec<String>,

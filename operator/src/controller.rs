@@ -69,7 +69,8 @@ pub struct Controller {
     objects: Objects,
     queue: Queue<Key>,
     passes: JoinSet<(Key, Done)>,
-    /// The groups of each topic that has any, once they were looked up.
+    /// The consumer groups of each topic that has any. `None` until the groups have been fetched
+    /// from the brokers.
     groups: Option<BTreeMap<String, GroupsStatus>>,
     /// Whether all objects have been listed.
     listed: bool,
@@ -93,8 +94,8 @@ impl Controller {
         }
     }
 
-    /// Runs until `stop` or `lost` is cancelled. After `stop`, running passes may finish. After
-    /// `lost`, they are aborted.
+    /// Runs until `stop` is cancelled for a shutdown, or `lost` is cancelled because the Lease was
+    /// lost. After `stop`, running passes may finish. After `lost`, they are aborted.
     pub async fn run(
         mut self,
         mut feed: mpsc::Receiver<Heard>,
@@ -191,8 +192,8 @@ impl Controller {
         let (key, done) = match ended {
             Ok(ended) => ended,
             Err(panic) => {
-                // The pass's key is lost in the panic, so its object would never be reconciled
-                // again.
+                // Abort the process. The panic does not identify the pass's object, so that object
+                // would never be reconciled again.
                 error!(%panic, "a pass panicked");
                 std::process::abort();
             }
@@ -207,9 +208,9 @@ impl Controller {
             .topic
             .filter(|topic| known == Some(topic.metadata.uid.clone()))
         {
-            // Store the version that this pass wrote. The watch will deliver the same version,
-            // which is then ignored. So changes that others made just before the write can be
-            // detected only here.
+            // Cache the version that this pass wrote. It may include changes that others made just
+            // before the write. Those changes must be detected here, because the same version is
+            // ignored when the watch delivers it later.
             if self.objects.put(topic, now) {
                 self.queue.ask(key.clone(), now);
             }
@@ -298,8 +299,9 @@ impl Controller {
             return;
         };
         let now = Instant::now();
-        // In these cases the topic outlives its object. Releasing the topic shows other objects,
-        // including those of other operators, that it has no owner.
+        // The topic outlives this object if the policy retains it or if other objects declare it.
+        // Releasing the topic lets other objects, including those of other operators, see that it
+        // has no owner.
         let left =
             topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
         for other in others {
@@ -349,8 +351,8 @@ impl Controller {
         }
     }
 
-    /// Updates the gauges for objects and for namespaces that cannot be listed. Runs on a timer,
-    /// because no other events arrive during an outage.
+    /// Updates the gauges that count objects and namespaces that cannot be listed. Runs on a timer,
+    /// because no events arrive during an outage.
     fn count(&self, refused: usize) {
         self.context
             .metrics

@@ -158,7 +158,8 @@ fn one() -> u32 {
 }
 
 impl Topic {
-    /// Returns the name that the topic has on the brokers, as far as the operator has chosen it.
+    /// Returns the topic's name on the brokers. Until the operator has recorded that name in the
+    /// status, returns the declared name.
     pub fn topic_name(&self) -> &str {
         let recorded = self
             .status
@@ -423,10 +424,10 @@ pub fn definition() -> CustomResourceDefinition {
             .as_mut()
             .and_then(|schema| schema.open_api_v3_schema.as_mut());
         let Some(schema) = schema else { continue };
-        // The spec is optional, because none of its fields is required. Its default ensures that it
-        // always exists for the rules that compare with the old object. The API server evaluates
-        // those rules on this default when it accepts the CRD, so the default must include every
-        // field's default.
+        // Make the spec optional, because none of its fields is required. Give it a default,
+        // because the validation rules that compare with the old object need a spec. The API server
+        // checks this default against those rules when the CRD is installed, so it must include
+        // every field's default.
         schema.required = None;
         if let Some(spec) = schema
             .properties
@@ -484,7 +485,8 @@ mod tests {
         version()["schema"]["openAPIV3Schema"].clone()
     }
 
-    /// Follows a JSON path of the kind that columns use through a schema.
+    /// Resolves the JSON path of a printer column in a schema, and returns the schema of that
+    /// field.
     fn resolve<'a>(mut schema: &'a Value, path: &str) -> Option<&'a Value> {
         let mut rest = path;
         while !rest.is_empty() {

@@ -1,9 +1,10 @@
 //! Listens to the brokers' event feed. Events only trigger a pass, which reads the actual state.
 //! While the feed is unavailable, topics are reconciled at the resync interval.
 //!
-//! Each broker reports its own view, and the operator listens to two. A machine that vanishes does
-//! not close its connections, so its feed goes silent for a while, exactly when the most important
-//! events occur.
+//! Each broker reports its own view, and the operator listens to two brokers at once, over
+//! connections called lanes. One broker is not enough, because a machine that fails does not close
+//! its connections. Its feed would be silent for a while, exactly when the most important events
+//! occur.
 
 use crate::metrics::Metrics;
 use pubsub_client::Client;
@@ -19,8 +20,8 @@ use tracing::{debug, info};
 /// The number of brokers to listen to at the same time.
 const LANES: usize = 2;
 /// The backoff between connection attempts, which never stop. The cap is low so that the operator
-/// soon reconnects to a recovered broker. Until then, the loss of the other broker would go
-/// unnoticed.
+/// soon reconnects to a recovered broker. Until it does, it has only one feed, and would not notice
+/// the failure of that feed's broker.
 const RETRY: RetryPolicy = RetryPolicy {
     first: Duration::from_millis(250),
     cap: Duration::from_secs(3),
@@ -48,15 +49,15 @@ fn heard(observed: Observed) -> Heard {
 #[derive(Clone, Default)]
 struct Taken(Arc<Mutex<BTreeSet<String>>>);
 
-/// Reserves a broker for one lane until it is dropped.
+/// A lane's reservation of a broker. Dropping it releases the broker.
 struct TakenBroker {
     broker: String,
     taken: Taken,
 }
 
 impl Taken {
-    /// Reserves a live broker that no lane is listening to, rotating by `turn`. Returns `None` if
-    /// there is none.
+    /// Reserves a live broker that no lane is listening to. Successive values of `turn` rotate
+    /// through these brokers. Returns `None` if there is no such broker.
     fn take(&self, brokers: &[BrokerDescription], turn: usize) -> Option<TakenBroker> {
         let mut taken = self
             .0
@@ -148,7 +149,8 @@ async fn hear(
         match stream.next().await {
             Ok(observed) => {
                 debug!(?observed, "event heard");
-                // Events before the first one were missed, so any topic may have changed.
+                // Events that occurred before this stream connected were missed, so any topic may
+                // have changed.
                 let said = if missed {
                     Heard::Anything
                 } else {

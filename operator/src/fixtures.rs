@@ -113,8 +113,9 @@ pub(crate) fn cut_off() -> Context {
     }
 }
 
-/// The tenants `n` and `other`, the pending tenant `waiting`, the tenant `cli` without a namespace,
-/// and the namespaces `home` and `plain`, which are served without being tenants.
+/// Returns a tenancy with the tenants `n` and `other`, the pending tenant `waiting`, and the tenant
+/// `cli`, which has no namespace. The namespaces `home` and `plain` are served without being
+/// tenants.
 pub(crate) fn tenancy() -> Tenancy {
     let tenants = [
         ("n", Some("n.")),

@@ -1,8 +1,9 @@
-//! Applies valid `Grant` resources to the brokers, and writes a status for every one. [`plan`]
+//! Applies valid `Grant` resources to the brokers, and writes a status for every `Grant`. [`plan`]
 //! decides which are valid.
 //!
-//! Each pass compares all objects with the brokers' grants, so there is no finalizer. Grants that
-//! were created manually on the brokers under other names are left alone.
+//! Each pass compares all objects with the brokers' grants and revokes the grants of deleted
+//! objects, so no finalizer is needed. Grants that were created manually on the brokers under other
+//! names are left alone.
 
 mod plan;
 
@@ -67,7 +68,8 @@ impl Grants {
         }
     }
 
-    /// Runs until it is dropped. That is safe, because every pass compares the complete state.
+    /// Runs until the future is dropped. Dropping it is safe, because every pass compares the
+    /// complete state.
     pub(crate) async fn follow(self) {
         let mut watch = Watch::<Grant>::start(&self.context.kube, &self.watched);
         let mut tenancy = self.context.tenancy.subscribe();
@@ -94,7 +96,8 @@ impl Grants {
         }
     }
 
-    /// Until the tenants are known, only the operator's namespace is handled.
+    /// Reconciles all Grants once. Until the tenants are known, only the operator's namespace is
+    /// handled.
     async fn pass(&self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
         let (home, none) = (&self.home, Tenancy::default());
         let scope = tenancy.map_or_else(
@@ -160,8 +163,9 @@ impl Grants {
     }
 
     /// Returns the objects, and the names of grants to leave unchanged because their objects cannot
-    /// be parsed. Only the administrator's grants are kept that way. A tenant's grant would stay in
-    /// force without counting against the tenant's limits.
+    /// be parsed. Only grants in the operator's namespace are left unchanged in this way. If a
+    /// tenant's grant were kept, it would stay in force without counting against the tenant's
+    /// limits.
     async fn list(&self, scope: &Watched) -> anyhow::Result<(Vec<Grant>, BTreeSet<String>)> {
         let kube = || self.context.kube.clone();
         let apis: Vec<(Api<DeserializeGuard<Grant>>, bool)> = match scope {
@@ -174,8 +178,8 @@ impl Grants {
         let (mut objects, mut unreadable) = (Vec::new(), BTreeSet::new());
         for (api, is_needed) in apis {
             let listed = match api.list(&ListParams::default()).await {
-                // The watch reports this failure, and Grants in such a namespace would only get a
-                // status anyway.
+                // Skip this namespace. The watch already reports the failure, and the namespace's
+                // Grants would not be applied anyway, but only get a status.
                 Err(_) if !is_needed => continue,
                 listed => listed.context("list grants")?,
             };
@@ -262,8 +266,10 @@ impl Grants {
             object.metadata.generation,
         );
         let namespace = object.namespace().unwrap_or_default();
-        // The operator of another release may manage this object, or may also ignore it. A tenant's
-        // grant that was in force has full names in its status.
+        // Avoid overwriting the status of an ignored object, because the operator of another Helm
+        // release may have written it. The exception is a grant that this operator had applied: the
+        // brokers still know it, or its status lists the full topic or group names of a tenant's
+        // grant.
         let was_ours = was_known || !before.topics.is_empty() || !before.groups.is_empty();
         let is_settled = before
             .conditions
@@ -298,7 +304,7 @@ impl Grants {
         }
         let api: Api<Grant> = Api::namespaced(self.context.kube.clone(), &namespace);
         match apply_status_if_unchanged(&api, &object.metadata, &status).await {
-            // It was deleted or changed meanwhile, which causes another pass.
+            // The object was deleted or changed meanwhile, which triggers another pass.
             Err(kube::Error::Api(refusal)) if [404, 409].contains(&refusal.code) => Ok(()),
             written => written.map(drop).context("write a grant's status"),
         }
@@ -343,7 +349,8 @@ mod tests {
     async fn only_the_administrators_grant_outlasts_an_edit_that_cannot_be_parsed() {
         let context = cut_off();
         let home = context.config.place.namespace.clone();
-        // The API server accepts this time, but it is beyond the range of `Timestamp`.
+        // The API server accepts this expiry time, but the operator cannot parse it, because it is
+        // beyond the range of `Timestamp`.
         let token = json!({"sha256": "0".repeat(64), "expires": "9999-12-31T23:59:59Z"});
         let spec = json!({"tokens": [token], "topics": ["orders"], "allow": ["read"]});
         let items = [home.as_str(), "team"].map(

@@ -10,11 +10,12 @@
 //! Lease then has an older version or is missing. The holder starts over in that case, since its
 //! cached objects and watch positions are no longer valid.
 //!
-//! The `release` command, which releases all objects before the operator is uninstalled, also takes
-//! the Lease, but never renews it. It cannot give the Lease back when it exits, because the
-//! operator that is being removed would take it and start again. Instead, it records the service
-//! account of the operators that it holds off. An operator with a different account belongs to a
-//! later installation.
+//! The `release` command removes all finalizers before the operator is uninstalled. It takes the
+//! Lease to *hold off* the running operators, which means to keep them inactive. The command never
+//! renews the Lease. It does not release the Lease on exit either, because the operator that is
+//! being removed would become active again. Instead, it records the service account of the
+//! operators that it holds off. An operator with a different account belongs to a later
+//! installation, and may take the Lease immediately.
 
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -31,13 +32,14 @@ const RENEWALS: u32 = 5;
 pub const RENEW_SHARE: u32 = 2;
 /// The timeout for one request to the API server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The suffix of a holder name that only holds operators off.
+/// The suffix of the holder name with which the `release` command takes the Lease to keep operators
+/// inactive.
 const HOLD_OFF_SUFFIX: &str = "-release";
 /// The annotation with the service account UID of the operators that are held off.
 const HELD_OFF_ACCOUNT: &str = "pubsub.dev/held-off-account";
 
-/// Returns the holder name to use for holding operators off. It differs from the pod's name, so
-/// that the operator does not mistake the Lease for its own.
+/// Returns the holder name with which the `release` command takes the Lease. It differs from the
+/// pod's name, so that an operator in the same pod does not mistake the Lease for its own.
 pub fn hold_off_identity(pod: &str) -> String {
     format!("{pod}{HOLD_OFF_SUFFIX}")
 }
@@ -94,8 +96,9 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
         {
             return Decision::Take;
         }
-        // This holder writes only once, so an operator that started later can count from that
-        // write. A clock skew of seconds is harmless here.
+        // The `release` command writes the Lease only once, so an operator that started later can
+        // measure the elapsed time from that write's timestamp. A clock skew of a few seconds is
+        // harmless here.
         let written = spec
             .renew_time
             .map(|time| observation.now.duration_since(time.0));
@@ -326,7 +329,8 @@ impl LeaseLock {
             },
         );
         let annotations = metadata.annotations.get_or_insert_default();
-        // An annotation left by an earlier holder would refer to other operators.
+        // Remove any annotation left by an earlier holder, because it names the operators that the
+        // earlier holder was holding off.
         annotations.remove(HELD_OFF_ACCOUNT);
         annotations.extend(
             self.held_off
@@ -506,7 +510,7 @@ mod tests {
             // If an account is unknown, this may be the operator that is being removed.
             (of(Some("old")), None, 1_010, Decision::Wait(seconds(110))),
             (of(None), Some("new"), 1_010, Decision::Wait(seconds(110))),
-            // A clock that is behind.
+            // The observer's clock is behind the time at which the Lease was written.
             (of(None), None, 900, Decision::Wait(seconds(120))),
         ];
         for (lease, account, second, decision) in cases {

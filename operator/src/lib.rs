@@ -118,9 +118,9 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cancels `stop` when standard input closes, which happens however the parent process dies. The
-/// wait runs on a dedicated thread, because a read from a terminal cannot be interrupted and would
-/// block the runtime's shutdown.
+/// Cancels `stop` when standard input closes, which happens whenever the parent process exits, even
+/// if it is killed. The wait runs on a dedicated thread, because a read from a terminal cannot be
+/// interrupted and would block the runtime's shutdown.
 fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     let wait = move || {
         // Both end of input and a read error mean that the parent is gone.

@@ -1,5 +1,5 @@
-//! Topic ownership. The brokers store the owner with each topic, so that two operators never fight
-//! over one. Pure.
+//! Topic ownership. The brokers store the owner with each topic, so that two operators never
+//! compete for the same topic. This module does no IO.
 
 use crate::crd::Topic;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Assignment {
             .filter(|_| known)
     }
 
-    /// Returns whether objects of a namespace may have the topic.
+    /// Returns whether objects in this namespace may own the topic.
     pub fn allows(&self, namespace: &str) -> bool {
         self.namespace == namespace || self.transfer_to.as_deref() == Some(namespace)
     }
@@ -80,7 +80,7 @@ impl Owner {
         })
     }
 
-    /// Returns which namespaces may have this object's topic.
+    /// Returns the namespaces whose objects may own this object's topic.
     pub fn assignment(&self) -> Assignment {
         Assignment {
             namespace: self.namespace.clone(),
@@ -88,12 +88,14 @@ impl Owner {
         }
     }
 
-    /// Returns the owner of a topic that this object leaves behind. Topics without one belong to
-    /// `home`, the operator's namespace.
+    /// Returns the owner to store when this object releases its topic, which assigns the topic to
+    /// the object's namespace. Returns `None` if that namespace is `home` and no transfer is
+    /// allowed, because topics without an owner already belong to `home`, the operator's namespace.
     pub fn left_behind(&self, home: &str) -> Option<Value> {
         let mut stored = json!(self.assignment());
         stored["kind"] = NAMESPACE_KIND.into();
-        // Brokers accept a replacement from an owner only under the same uid.
+        // Keep the UID, because the brokers let an owner replace the stored owner only with a value
+        // that has the same UID.
         stored["uid"] = self.uid.clone().into();
         (self.namespace != home || self.transfer_to.is_some()).then_some(stored)
     }

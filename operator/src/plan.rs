@@ -1,4 +1,5 @@
-//! Plans the changes that make the brokers match an object's spec, as a pure function of both.
+//! Plans the changes that make the brokers match an object's spec, as a pure function of the spec
+//! and the brokers' state.
 //!
 //! A topic is changed only for the object that owns it. The brokers store the owner and the last
 //! applied generation of its spec atomically with the settings. If that generation is current and a
@@ -31,8 +32,8 @@ pub struct Observed {
 
 impl Observed {
     /// Returns how many brokers can accept a replica. A broker that is down counts for a new topic,
-    /// because it gets its replicas when it returns. It does not count for adding replicas to an
-    /// existing topic, which it would stall.
+    /// because it gets its replicas when it returns. It does not count when replicas are added to
+    /// an existing topic, because that change would stall until the broker returns.
     fn room(&self, is_new: bool) -> u32 {
         let takes = |broker: &&BrokerDescription| match broker.state {
             BrokerStanding::Active => true,
@@ -58,8 +59,8 @@ pub struct Claim {
     pub me: Owner,
     /// The oldest other object in the same namespace that declares a topic of this name.
     pub rival: Option<Owner>,
-    /// The oldest such object in the other watched namespaces. It has priority only for creating
-    /// the topic.
+    /// The oldest object in another watched namespace that declares a topic of this name. Its age
+    /// gives it priority only if the topic does not exist yet.
     pub foreign_rival: Option<Owner>,
     /// Whether the stored owner belongs to a watched namespace but no longer exists.
     pub owner_is_gone: bool,
@@ -225,8 +226,8 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
                 let drifted = owner.generation == claim.me.generation;
                 let why = if drifted { Why::Drifted } else { Why::Updated };
                 match change(&desired, claim, topic, observed, why, false) {
-                    // Pausing creates a new generation, which is stored on the brokers only when
-                    // the object is resumed.
+                    // Pausing the object creates a new generation without changing any setting.
+                    // That generation is stored on the brokers only when the object is resumed.
                     Plan::Alter(change) if spec.paused && change.differences.is_empty() => {
                         Plan::Nothing
                     }
@@ -255,15 +256,15 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
             Some(owner) if claim.me.goes_before(&owner, holder) => {
                 change(&desired, claim, topic, observed, Why::TakenOver, true)
             }
-            // The owner is managed by another operator. Otherwise it would have been `claim.rival`.
+            // The owner is an older object that another operator manages. If this operator managed
+            // it, the check of `claim.rival` above would have refused already.
             Some(owner) => refuse(Objection::NameConflict, conflict(name, &owner, false)),
         },
     }
 }
 
-/// Returns the message for a name conflict. `ours` is whether this operator manages the other
-/// object. Only then does that object's operator know that this object is waiting to inherit the
-/// records.
+/// Returns the message for a name conflict. `ours` is whether this operator also manages the other
+/// object. Only in that case are the records kept for this object when the other object is deleted.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
         "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
@@ -275,8 +276,9 @@ fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     )
 }
 
-/// Returns whether both have the same namespace and name. Two such objects cannot coexist, so the
-/// owner is an earlier object that was deleted and recreated as this one.
+/// Returns whether the stored owner has the same namespace and name as this object. Two such
+/// objects cannot coexist, so the owner is an earlier object that was deleted and recreated as this
+/// one.
 fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }

@@ -1,4 +1,5 @@
-//! The work queue that schedules passes over objects. Pure: time is an argument.
+//! The work queue that schedules passes over objects. This module does no IO, and takes the time as
+//! an argument.
 //!
 //! Each object is queued at most once and has at most one pass running. A pass that is requested
 //! during another one runs after it. If an object is scheduled twice, the earlier time wins.

@@ -65,12 +65,13 @@ pub struct Job {
     pub tenancy: Arc<Tenancy>,
     /// The oldest other object in the same namespace that declares the same topic.
     pub rival: Option<Owner>,
-    /// The oldest such object in the other namespaces.
+    /// The oldest object in another namespace that declares the same topic.
     pub foreign_rival: Option<Owner>,
-    /// The oldest such object that is not being deleted and may inherit the records.
+    /// The oldest other object that declares the same topic, is not being deleted, and may inherit
+    /// the records.
     pub heir: Option<Owner>,
-    /// The groups that read the topic, if known; a count of zero if it is known that there are
-    /// none.
+    /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
+    /// known to have no groups, the count is zero.
     pub groups: Option<GroupsStatus>,
     /// When the object's current generation was first seen.
     pub generation_since: Instant,
@@ -118,7 +119,8 @@ struct Pass<'a> {
     name: String,
     me: Owner,
     observed: Option<Observed>,
-    /// The job's `held_up_since`, set only once this pass finds that the deletion is still waiting.
+    /// Copied from the job's `held_up_since` only if this pass finds that the deletion is still
+    /// waiting for the brokers.
     held_up_since: Option<Instant>,
     wrote: bool,
 }
@@ -259,8 +261,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns a message if the observation is not of the managed cluster. Creating the topic there
-    /// would split its records.
+    /// Returns an error message if the responding broker belongs to a different cluster than the
+    /// one that the operator manages. Creating the topic in that cluster would split the topic's
+    /// records between two clusters.
     fn other_cluster(&self, observed: &Observed) -> Option<String> {
         let expected = self.context.cluster_id.borrow().clone()?;
         let found = observed
@@ -272,8 +275,8 @@ impl Pass<'_> {
         ))
     }
 
-    /// Returns a message that is the same every time. One that counted attempts would cause a
-    /// status write for each attempt.
+    /// Returns the message for unreachable brokers. It omits details such as the number of
+    /// attempts, because every change of the message would cause a status write.
     fn unreachable(&self) -> String {
         format!(
             "no broker responds at {}",
@@ -305,7 +308,8 @@ impl Pass<'_> {
         Ok(Claim {
             me: self.me.clone(),
             rival: self.job.rival.clone(),
-            // With tenancy, any namespace could otherwise block a name by declaring it first.
+            // With tenancy, ignore rivals in other namespaces. Otherwise any namespace could block
+            // a topic name by declaring it first.
             foreign_rival: self
                 .job
                 .foreign_rival
@@ -322,8 +326,9 @@ impl Pass<'_> {
     }
 
     async fn arrive(&mut self) -> Result<Found, kube::Error> {
-        // Set the finalizer even while no broker responds. An object that was released, or whose
-        // policy retained its topic until now, may be deleted during the outage.
+        // Set the finalizer before contacting the brokers, because the object may be deleted while
+        // they are unavailable. The object lacks the finalizer if it was released, or if its policy
+        // was `Retain` until now.
         if departure::may_leave_a_topic(&self.topic) {
             self.set_finalizer(true).await?;
         }
@@ -348,14 +353,16 @@ impl Pass<'_> {
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
         debug!(topic = %self.me, ?plan, "planned");
         let changes = matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
-        // A change can proceed, because it waits for a controller and is applied if one is elected
-        // in time. Any other outcome would be based on possibly stale state.
+        // Without a controller, the observation may be stale, so the pass ends here unless it has a
+        // change to send. A change is safe to send, because the brokers apply it only if a
+        // controller is elected in time.
         if !observed.controller && !changes {
             return Ok(Found::new(no_controller(), Again::BackOff));
         }
         if owns || matches!(plan, Plan::Nothing | Plan::Create(_) | Plan::Alter(_)) {
-            // Set the finalizer before creating the topic, so that an object that is deleted right
-            // afterwards does not orphan it. The finalizer is also set while a change has to wait.
+            // Set the finalizer before creating the topic, so that the topic is not orphaned if the
+            // object is deleted right afterwards. An object that owns its topic also gets the
+            // finalizer while a change has to wait.
             self.set_finalizer(departure::needs_finalizer(self.topic.spec.deletion_policy))
                 .await?;
         }

@@ -1,9 +1,9 @@
 //! Removes the finalizer from all objects, so that they can be deleted without an operator, and
 //! marks them as unmanaged in their status.
 //!
-//! This runs manually, before the operator is uninstalled, or in the operator itself when its
-//! namespace is deleted. A namespace loses its pods first, and would then wait forever for Topics
-//! whose finalizers nothing removes.
+//! An administrator runs this as a command before uninstalling the operator. The operator also runs
+//! it when its own namespace is deleted. Kubernetes deletes a namespace's pods first, so the
+//! namespace would otherwise wait forever for Topics whose finalizers no operator removes.
 
 use crate::config::{Installation, Watched};
 use crate::controller::watch::Kind;
@@ -27,9 +27,9 @@ use serde_json::json;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long a running operator is held off, which gives the uninstallation time to remove it. The
-/// Lease is not released earlier, because that operator would add the finalizers again. An operator
-/// of a later installation recognizes that it need not wait.
+/// How long the command keeps the Lease, so that a running operator stays inactive until the
+/// uninstallation has removed it. The Lease is not released earlier, because that operator would
+/// add the finalizers again. An operator of a later installation recognizes that it need not wait.
 const HELD_OFF: Duration = Duration::from_secs(120);
 /// How long a running operator may take to notice that it lost the Lease. Its renewal interval is
 /// shorter than this.
@@ -45,8 +45,8 @@ const FAREWELL_TIME_MAX: Duration = Duration::from_secs(20);
 /// hang.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Holds a running operator off, and releases all objects in the watched namespaces other than
-/// those in `except`.
+/// Takes the Lease from any running operator, and releases all objects in the watched namespaces
+/// other than those in `except`.
 pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::Result<()> {
     let kube = kubernetes().await?;
     let identity = hold_off_identity(&place.identity);
@@ -105,9 +105,9 @@ pub(crate) async fn abandon(
     Ok(())
 }
 
-/// Returns whether the operator's namespace is being deleted. The operator may not read namespaces,
-/// but it may create Leases. A terminating namespace rejects new objects with a specific cause,
-/// even in a dry run.
+/// Returns whether the operator's namespace is being deleted. The operator has no permission to
+/// read namespaces, so it tries to create a Lease in a dry run instead. A terminating namespace
+/// rejects that request with a specific cause.
 pub(crate) async fn is_ending(kube: &kube::Client, place: &Installation) -> bool {
     let api: Api<Lease> = Api::namespaced(kube.clone(), &place.namespace);
     let metadata = ObjectMeta {

@@ -170,8 +170,9 @@ async fn act(
     };
     tokio::select! {
         () = &mut acting => {}
-        // Abort the passes. They may be waiting for brokers that are also terminating, and the
-        // permission to remove finalizers may soon be gone.
+        // The operator's namespace is being deleted, so abort the running passes. They may be
+        // waiting for brokers that are also terminating, and the operator may soon lose its
+        // permission to remove finalizers.
         () = ending => {
             lost.cancel();
             acting.await;

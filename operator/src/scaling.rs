@@ -1,9 +1,9 @@
-//! The brokers' StatefulSet, when `broker.managed` gives it to the operator.
+//! Manages the brokers' StatefulSet if the chart value `broker.managed` is set.
 //!
-//! The chart then renders the StatefulSet into a ConfigMap of the same name. The operator applies
-//! it, but changes the replica count only as [`plan`] allows. Between passes it remembers only the
-//! cluster's [`identity`]. The reasons are in `docs/internals/adr`, "The operator applies the
-//! StatefulSet".
+//! In that case the chart renders the StatefulSet's manifest into a ConfigMap of the same name. The
+//! operator applies the manifest, but changes the replica count only as [`plan`] allows. Between
+//! passes it remembers only the cluster's [`identity`]. The reasons are in `docs/internals/adr`,
+//! "The operator applies the StatefulSet".
 
 mod cluster;
 mod identity;
@@ -37,20 +37,22 @@ const NEXT: Duration = Duration::from_millis(200);
 /// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Loads the recorded cluster id, so that no Topic is reconciled with another cluster before the
-/// first pass.
+/// Loads the recorded cluster id at startup. Otherwise a Topic could be reconciled against the
+/// wrong cluster before the first scaling pass has loaded the id.
 pub(crate) async fn load_cluster_id(context: &Context) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
     };
-    // Unmanaged brokers have no status ConfigMap. After other failures, the passes load it.
+    // Errors are ignored. Unmanaged brokers have no status ConfigMap, and after any other failure a
+    // later pass loads the id.
     let _ = tokio::time::timeout(IDLE, Report::open(context, name)).await;
 }
 
-/// Runs until it is dropped, which is safe at any point.
+/// Reconciles the StatefulSet until the future is dropped, which is safe at any point.
 ///
-/// `client` must not learn addresses: its requests to those would name whichever cluster responded
-/// last.
+/// `client` must use only its configured addresses. In a request to an address that it learned from
+/// a broker, it would send the id of whichever cluster responded last, which may be the wrong
+/// cluster.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
@@ -73,11 +75,12 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     }
 }
 
-/// Returns how long to wait for the next pass.
+/// Runs one pass, and returns how long to wait before the next one.
 async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<Duration> {
-    // The StatefulSet is read first, and written only if it has not changed since. So if Helm takes
-    // it back, either that write fails, or the ConfigMap already shows the handover, because Helm
-    // changes it before the StatefulSet.
+    // Read the StatefulSet before the ConfigMap, in case Helm is taking over the management of the
+    // StatefulSet again. Helm changes the ConfigMap first and the StatefulSet second. So either the
+    // ConfigMap already shows the handover, or the operator's write fails because the StatefulSet
+    // has changed since this read.
     let live = statefulsets(context)
         .get_opt(name)
         .await

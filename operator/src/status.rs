@@ -70,8 +70,8 @@ pub struct Seen<'a> {
     pub observed: Option<&'a Observed>,
     /// The outcome of the pass.
     pub outcome: &'a Outcome,
-    /// The groups that read the topic, if known; a count of zero if it is known that there are
-    /// none.
+    /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
+    /// known to have no groups, the count is zero.
     pub groups: Option<&'a GroupsStatus>,
     /// Time of the pass.
     pub now: Timestamp,
@@ -97,7 +97,7 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
         .filter(|observed| observed.controller)
         .map(|observed| &observed.topic);
     let mut status = match (current, seen.outcome) {
-        // The topic does not belong to this object, so its figures are not shown.
+        // The topic does not belong to this object, so the status does not describe it.
         (_, Outcome::Refused(Objection::NameConflict | Objection::ExistsUnmanaged, _)) => {
             TopicStatus::default()
         }
@@ -118,8 +118,8 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
             None => before.groups,
         };
     }
-    // A remembered topic keeps the id of the cluster that it was in, even if a different cluster
-    // responds now.
+    // If the status has a topic id, keep the id of the cluster that held that topic, even if a
+    // different cluster responds now.
     let remembered = status.cluster_id.filter(|_| status.topic_id.is_some());
     let answering = seen
         .observed
@@ -229,7 +229,8 @@ pub fn still_holds(
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
-    // A normal election finishes long before the last observation becomes stale.
+    // A missing controller counts as a missing observation. A normal election then causes no status
+    // change, because it finishes long before the last observation becomes stale.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
     let about = topic
         .status

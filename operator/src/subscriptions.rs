@@ -1,8 +1,8 @@
 //! Applies the work queue settings of `Subscription` resources to the brokers, and reports each
 //! group's progress.
 //!
-//! Each pass compares all objects with the brokers' state. The brokers store only a group's
-//! settings, which are kept with its progress when the object is deleted, so there is no finalizer.
+//! Each pass compares all objects with the brokers' state. No finalizer is needed, because deleting
+//! an object changes nothing on the brokers: the group keeps its settings and its progress.
 //! [`plan`] and [`status`] make the decisions, and this file sends the requests.
 
 #![allow(
@@ -82,7 +82,8 @@ impl Subscriptions {
         }
     }
 
-    /// Runs until it is dropped. That is safe, because every pass compares the complete state.
+    /// Runs until the future is dropped. Dropping it is safe, because every pass compares the
+    /// complete state.
     pub(crate) async fn follow(mut self) {
         let mut watch = Watch::start(&self.context.kube, &self.context.config.place.watched);
         let mut next = Instant::now();
@@ -328,8 +329,8 @@ async fn tell(
         .status
         .iter()
         .flat_map(|status| &status.conditions);
-    // Unless this operator has written that status, the operator of another release manages the
-    // object.
+    // If an ignored object has a status that this operator did not write, the operator of another
+    // Helm release manages the object. Leave that status alone.
     if is_ignored
         && !entry.was_served
         && conditions.any(|condition| condition.reason != NOT_A_TENANT)

@@ -1,9 +1,9 @@
 //! Decides which namespaces the operator serves, and which tenant each name on the brokers belongs
-//! to. Pure.
+//! to. This module does no IO.
 //!
-//! A topic's prefix takes precedence over its owner. Members of a tenant can write any owner into
-//! its topics through the API, so the owner of a topic with one tenant's prefix proves nothing
-//! about another namespace.
+//! A topic's prefix, not its stored owner, determines its tenant. Members of a tenant can write any
+//! owner into the tenant's topics through the API. So if a topic has one tenant's prefix, an owner
+//! in another namespace cannot be trusted.
 
 use crate::config::Watched;
 use pubsub_core::access::source_topic;
@@ -15,13 +15,13 @@ pub const NOT_A_TENANT: &str = "NotATenant";
 /// [`Standing::Pending`].
 pub const TENANT_NOT_READY: &str = "TenantNotReady";
 
-/// The tenants at one moment. The default is that of an operator without tenancy.
+/// A snapshot of the tenants. The default value describes an operator with tenancy disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenancy {
     /// The operator's namespace.
     pub home: String,
-    /// The namespaces that are served without being tenants; `None` without tenancy, where all
-    /// watched ones are.
+    /// The namespaces that are served without being tenants. `None` if tenancy is disabled, in
+    /// which case all watched namespaces are served.
     pub plain: Option<Watched>,
     /// The namespaces that have a `Tenant`, with the prefix once the brokers have accepted it.
     pub tenants: BTreeMap<String, Option<String>>,
@@ -39,7 +39,8 @@ pub enum Standing<'a> {
     /// The namespace has a `Tenant` that the brokers have not accepted yet. New resources are not
     /// named until then, because names are permanent.
     Pending,
-    /// Resources only get a status.
+    /// The namespace is not served. Its resources are not applied to the brokers, and only get a
+    /// status that reports this.
     Ignored,
 }
 
@@ -158,7 +159,8 @@ mod tests {
             ("plain", "cli.orders", false, true),
             ("home", "cli.orders", false, false),
             ("plain", "orders", false, false),
-            // These are the dead letters of a topic named n.
+            // `n.dead` is the dead-letter topic of a topic named `n`, so it does not belong to the
+            // tenant with the prefix `n.`.
             ("n", "n.dead", false, false),
             ("plain", "n.dead", false, false),
         ] {

@@ -41,7 +41,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// The timeout for one reconciliation, in case the API server hangs.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// An object that this operator cannot parse must not stop the watch for all others.
+/// A `Tenant`, or the error from parsing it. The wrapper keeps one object that cannot be parsed
+/// from stopping the watch for all others.
 type Object = DeserializeGuard<Tenant>;
 
 struct Tenants {
@@ -59,7 +60,8 @@ enum Failure {
     Timeout,
 }
 
-/// Runs until it is dropped, which loses nothing. It returns at once without tenancy.
+/// Reconciles Tenants until the future is dropped, which is safe at any point. Returns immediately
+/// if tenancy is disabled.
 pub(crate) async fn follow(context: Arc<Context>, brokers: Client) {
     let Some(plain) = context.config.tenancy.clone() else {
         return;
@@ -110,7 +112,8 @@ async fn reconcile(object: Arc<Object>, tenants: Arc<Tenants>) -> Result<Action,
         .map_err(|_| Failure::Timeout)?
 }
 
-/// Writes the team's copy of a status. Kubernetes deletes it together with the `Tenant`.
+/// Copies a tenant's status to the `TenantUsage` object in the team's namespace. Kubernetes deletes
+/// that object together with the `Tenant`.
 async fn copy(
     kube: &kube::Client,
     object: &Tenant,
@@ -145,7 +148,7 @@ pub(crate) async fn abandon(kube: &kube::Client) -> Result<(), kube::Error> {
         .list(&ListParams::default())
         .await
     {
-        // Only the release with tenancy may list them.
+        // Only the operator of a Helm release with tenancy enabled has permission to list Tenants.
         Err(kube::Error::Api(refusal)) if [403, 404].contains(&refusal.code) => return Ok(()),
         listed => listed?,
     };
@@ -177,7 +180,8 @@ impl Tenants {
         });
         let status = plan::status(object, &verdict, Timestamp::now());
         let status = match &object.status {
-            // Each write causes another reconciliation, and usage changes all the time.
+            // Skip writes that are not due. Each write triggers another reconciliation, and usage
+            // changes all the time, so writing every change would never end.
             Some(before) if !plan::is_due(before, &status, config.resync / 2) => before,
             _ => {
                 apply_status(&Api::<Tenant>::all(kube.clone()), &object.metadata, &status).await?;
@@ -199,7 +203,8 @@ impl Tenants {
         let found = match admin.tenant(&name).await {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,
-            // A failed read says nothing about a tenant that is in force.
+            // If the tenant is already in force, a failed read must not be reported as a rejection
+            // of the tenant.
             Err(error)
                 if object
                     .status
@@ -210,8 +215,8 @@ impl Tenants {
             }
             Err(error) => return refusal(error, None),
         };
-        // Members can write owners into their own topics, so these count only before the tenant
-        // exists.
+        // Consider topic owners only before the tenant exists. Afterwards they cannot be trusted,
+        // because members can write any owner into the tenant's topics.
         let owners = if found.is_none() {
             self.context.brokers.owners().await?
         } else {

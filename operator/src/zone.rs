@@ -10,8 +10,9 @@ const LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Writes the zone, or an empty file if the node has none.
 pub(crate) async fn write(node: &str, file: &Path) -> anyhow::Result<()> {
-    // Init containers run again after a reboot, when the API server may be down too. The pod is
-    // still on the same node.
+    // Keep a zone that was already written. Init containers run again after a node reboots, when
+    // the API server may be down too. The pod is still on the same node, so the zone has not
+    // changed.
     if std::fs::metadata(file).is_ok_and(|written| written.len() > 0) {
         return Ok(());
     }

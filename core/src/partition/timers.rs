@@ -4,15 +4,15 @@ use crate::Mono;
 use crate::ids::{BrokerId, TopicPartition};
 use std::collections::BTreeSet;
 
-/// A kind of timer. Entries are never cancelled. Instead, the owner stores the current deadline and
-/// ignores stale firings.
+/// A kind of timer. Timers are never cancelled. Instead, the code that sets a timer stores the
+/// current deadline, and ignores the timer if it fires for an outdated deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// Send a request over each idle link.
     KeepAlive,
     /// Check whether the image shows the newer leader that a follower reported.
     Replaced,
-    /// Resend an item that a follower could not accept.
+    /// Resend a replication item that a follower could not accept.
     Retry(BrokerId, TopicPartition),
     /// A link's backoff, or a pause of its throttle, ends.
     Link(BrokerId),
@@ -20,7 +20,7 @@ pub(super) enum Timer {
     Lag,
     /// Resend a pending ISR change request.
     Ask(TopicPartition),
-    /// Review the open log comparisons.
+    /// Check the progress of the log comparisons that restarted replicas run before they lead.
     Compare,
     /// Persist the high watermarks that have moved.
     Persist,

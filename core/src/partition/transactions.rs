@@ -1,9 +1,9 @@
 //! A replica's view of the transactions in its log: the open transactions, the aborted records, and
 //! the last stable offset.
 //!
-//! All of this is derived from the list of the log's transactional batches. The store persists that
-//! list, except for batches that no longer matter: committed records, and commit markers that are
-//! followed by a visible record.
+//! This state is derived from the list of the log's transactional batches, which the store
+//! persists. The store drops the entries that no longer matter: those for committed records, and
+//! those for commit markers that are followed by a visible record.
 
 mod aborted;
 mod admission;
@@ -52,7 +52,7 @@ pub struct OpenTransaction {
     pub first_offset: Offset,
 }
 
-/// What readers need to know of a log's transactions. It is cheap to clone.
+/// A snapshot of the transaction state that readers of a log need. It is cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionsView(Option<Arc<Known>>);
 
@@ -92,15 +92,16 @@ impl ReplicaView {
         last_run.map_or(stable, |run| run.start.max(self.log_start).min(stable))
     }
 
-    /// Returns whether a batch below [`Self::last_stable`] holds records of an aborted transaction.
+    /// Returns whether the batch holds records of an aborted transaction. The batch must be below
+    /// [`Self::last_stable`].
     pub fn is_aborted(&self, batch: &Batch) -> bool {
         self.after_aborted(batch.base_offset()) > batch.base_offset()
             && !batch.is_gap()
             && !batch.is_marker()
     }
 
-    /// Returns the end of the run of aborted records and abort markers that contains an offset, or
-    /// else that offset.
+    /// Returns the end of the run of aborted records and abort markers that contains `offset`. If
+    /// `offset` is not in such a run, returns it unchanged.
     pub fn after_aborted(&self, offset: Offset) -> Offset {
         self.transactions
             .0
@@ -109,7 +110,8 @@ impl ReplicaView {
             .unwrap_or(offset)
     }
 
-    /// Returns whether readers of committed records must skip a batch below [`Self::last_stable`].
+    /// Returns whether readers of committed records must skip the batch. The batch must be below
+    /// [`Self::last_stable`].
     pub fn hides(&self, batch: &Batch) -> bool {
         batch.is_marker() || self.is_aborted(batch)
     }
@@ -205,7 +207,8 @@ impl Transactions {
         }
     }
 
-    /// Returns the batches that the store no longer needs, each once.
+    /// Removes and returns the base offsets of the batches that the store may drop from its list of
+    /// transactional batches.
     pub(super) fn take_resolved(&mut self) -> Vec<Offset> {
         self.0
             .as_mut()
@@ -213,8 +216,8 @@ impl Transactions {
             .unwrap_or_default()
     }
 
-    /// Returns a snapshot for readers. `ignores_open` is set only when the rules are deliberately
-    /// weakened.
+    /// Returns a snapshot for readers. `ignores_open` is set only by tests that deliberately let
+    /// readers read past open transactions.
     pub(super) fn view(&self, ignores_open: bool) -> TransactionsView {
         TransactionsView(self.0.as_ref().map(|state| {
             let unstable_from = state

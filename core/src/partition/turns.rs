@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     members: BTreeSet<TopicPartition>,
-    /// The next turn goes to the first member at or after this.
+    /// The next turn goes to the first member at or after this partition in key order.
     cursor: Option<TopicPartition>,
 }
 

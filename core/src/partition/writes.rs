@@ -108,8 +108,8 @@ impl Replicas {
             log.high_watermark_written = log.high_watermark;
             self.moved.remove(partition);
         }
-        // Removals go into the last partition's change, so they are applied after all receipts were
-        // added.
+        // The removed receipts are attached to the last partition's change, so that the store
+        // removes them only after it has added all new receipts.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }

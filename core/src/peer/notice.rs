@@ -7,8 +7,8 @@ use crate::ids::{BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, TopicPartition};
 use crate::partition::summary::LogSummary;
 use serde::{Deserialize, Serialize};
 
-/// Brokers that support this feature level understand notices. The cluster need not have reached
-/// it.
+/// A broker understands notices if it supports this feature level, even if the cluster has not
+/// reached the level yet.
 const NOTICE_LEVEL: u16 = 9;
 
 /// The body of a request.
@@ -25,8 +25,8 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Serializes the request body. This is done here because the body can be large, and this crate
-    /// is optimized in every build.
+    /// Serializes the request body. The body can be large, so this function is in this crate, which
+    /// is compiled with optimizations in every build.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("notices are plain data")
     }
@@ -67,14 +67,15 @@ pub enum Compare {
     },
 }
 
-/// An elected replica refuses to lead, because its log may lack committed records.
+/// A replica's refusal to lead a partition for which it was elected, because its log may lack
+/// committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decline {
     pub partition: TopicPartition,
     /// The epoch that the replica was elected for.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replica with the most complete log, or `None` if too few are alive to determine
-    /// it.
+    /// The in-sync replica with the most complete log, or `None` if too few replicas are alive to
+    /// determine which one that is.
     pub successor: Option<BrokerId>,
 }
 

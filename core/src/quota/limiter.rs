@@ -12,9 +12,9 @@ use crate::Mono;
 /// The capacity of the share bucket, in milliseconds at its fill rate. This is the burst that a
 /// broker admits after a pause.
 const BURST_MS: u64 = 1_000;
-/// The capacity of the cluster bucket, in milliseconds at its fill rate. Other brokers' usage is
-/// reported late and all at once, so the credit from the period of that usage must still be
-/// available.
+/// The capacity of the cluster bucket, in milliseconds at its fill rate. Other brokers report their
+/// usage late and all at once. The bucket must be large enough to still hold the credit that
+/// accrued while that usage occurred.
 pub(super) const CLUSTER_CREDIT_MS: u64 = 4 * EXCHANGE_MS;
 
 /// Balances are in thousandths of a byte, so that a millisecond adds a whole number at any rate.
@@ -27,7 +27,7 @@ pub(super) struct Limiter {
     cluster: i128,
     share: i128,
     filled_at: Mono,
-    /// Throttled clients count as demand until this time.
+    /// Until this time, this broker reports that it is throttling the tenant.
     throttles_until: Mono,
 }
 
@@ -53,7 +53,8 @@ impl Limiter {
         self.others = others;
     }
 
-    /// Returns how long a request must wait, and notes the demand if it must.
+    /// Returns how long a request must wait. If it must wait, also records that this broker is
+    /// throttling the tenant.
     pub(super) fn wait_ms(&mut self, now: Mono) -> u64 {
         self.fill(now);
         if self.rate == 0 {
@@ -97,9 +98,9 @@ impl Limiter {
                 .saturating_add(rate.saturating_mul(elapsed_ms))
                 .min(rate * i128::from(capacity_ms))
         };
-        // The share bucket saves up no credit while the cluster bucket is in debt. Otherwise all
-        // brokers would spend that credit at once when the debt ends, causing the next debt. The
-        // tenant's writes would then come in waves of several times its rate.
+        // The share bucket accumulates no credit while the cluster bucket is in debt. Otherwise all
+        // brokers would spend that credit at once when the debt ends, which would cause a new debt.
+        // The tenant's writes would then come in bursts of several times its rate.
         let debt_free_ms = (elapsed_ms + self.cluster.min(0) / self.rate.max(1)).max(0);
         let share_max = self
             .share

@@ -201,8 +201,8 @@ struct Faults {
     restart: f64,
 }
 
-/// Offers each broker `offered(broker, now)` bytes per second, and returns the bytes that each
-/// admitted and refused.
+/// Sends `offered(broker, now)` bytes per second to each broker. Returns how many bytes each broker
+/// admitted and how many it rejected.
 fn run(
     rng: &mut StdRng,
     brokers: usize,

@@ -1,4 +1,4 @@
-//! Copies of records that are identical to the original in both the HTTP and Kafka protocols.
+//! Copies records so that a copy looks identical to its original to both HTTP and Kafka clients.
 //!
 //! The plain form of a Kafka record lacks the producer's timestamp and the order of the headers,
 //! and does not distinguish text from a JSON string. [`KafkaForm`] holds only that missing
@@ -67,7 +67,8 @@ impl Batch {
         Ok(forms)
     }
 
-    /// Converts a plain batch to a Kafka batch of the same producer, given the form of each record.
+    /// Converts a plain batch to a Kafka batch with the same producer. `forms` holds the Kafka form
+    /// of each record.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the result is too large, [`BatchError::Frame`] if a form is
@@ -119,9 +120,9 @@ impl Batch {
 }
 
 impl Record<'_> {
-    /// Returns a batch with a copy of the record. `form` is given for a Kafka record. The headers
-    /// in `set` are added after the record's own and replace those with the same name. An entry
-    /// without a value only removes the header.
+    /// Returns a batch with a copy of the record. Pass `form` if the original is a Kafka record.
+    /// The headers in `set` are added after the record's own headers, and replace any with the same
+    /// name. An entry of `set` without a value removes that header.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the copy does not fit into a batch.

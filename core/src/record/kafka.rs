@@ -1,6 +1,6 @@
-//! Kafka record batches (message format 2). They are stored as received, after a Pubsub batch
-//! header, so that Kafka clients read back what was sent. For all other readers they are converted
-//! to plain batches.
+//! Kafka record batches (message format 2). They are stored as received, with a Pubsub batch header
+//! prepended, so that Kafka clients read back exactly what was sent. For all other readers they are
+//! converted to plain batches.
 
 mod codecs;
 pub(super) mod headers;
@@ -29,11 +29,13 @@ pub const KAFKA_LEVEL: u16 = 5;
 pub const LARGE_KAFKA_LEVEL: u16 = 8;
 /// The header flags that identify a Kafka batch.
 pub(super) const FLAGS: u16 = 0x100;
-/// A Kafka batch is limited only by its size, and a record has at least seven bytes.
+/// The maximum number of records in a Kafka batch. Such a batch is limited only by its size, and a
+/// record has at least seven bytes.
 pub(super) const RECORDS_MAX: usize = BATCH_BYTES_MAX / 7;
 
-/// The maximum number of headers in a record from a Kafka client. A header can be as small as two
-/// bytes, and takes almost no space when compressed.
+/// The maximum number of headers in a record from a Kafka client. The size limit alone would allow
+/// far more, because a header can be as small as two bytes, and takes almost no space when
+/// compressed.
 const HEADERS_MAX: u32 = 10_000;
 
 /// The size of Kafka's own batch header, in bytes.
@@ -43,8 +45,8 @@ const MAX_TIMESTAMP_AT: usize = 35;
 const CODEC: u16 = 7;
 /// Attribute bit: all records have the batch's maximum timestamp.
 const LOG_APPEND_TIME: u16 = 8;
-/// Attribute bit: the batch holds records of a transaction or, together with [`CONTROL`], the
-/// marker that ends it.
+/// Attribute bit: the batch holds records of a transaction. If [`CONTROL`] is also set, the batch
+/// is the marker that ends the transaction.
 pub(super) const TRANSACTIONAL: u8 = 0x10;
 pub(super) const CONTROL: u8 = 0x20;
 /// The prefix that identifies a producer UUID as a Kafka producer's numeric id.
@@ -61,8 +63,8 @@ pub enum KafkaBatchError {
         "message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)"
     )]
     OldFormat(u8),
-    /// The batch is a marker, or is transactional when it must not be, or is not transactional when
-    /// it must be.
+    /// The batch is a transaction marker, which clients may not send, or its transactional
+    /// attribute does not match whether the producer uses transactions.
     #[error(
         "a transactional batch needs a transactional.id, all batches of such a producer must be transactional, \
          and only brokers write markers"
@@ -79,7 +81,7 @@ pub enum KafkaBatchError {
     TooManyHeaders,
 }
 
-/// The sizes of a Kafka batch that limits apply to.
+/// Measurements of a Kafka batch, for checking it against limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaSizes {
@@ -127,9 +129,10 @@ impl<'a> KafkaRecord<'a> {
         }
     }
 
-    /// Returns the headers, value kind and value of the plain record. A value is JSON if every
-    /// reader can parse it, otherwise a string if it is text, otherwise bytes. With `exact`, text
-    /// stays bytes, so that Kafka clients would get it back unchanged.
+    /// Converts the record to its plain form, and returns the headers, the value kind and the
+    /// value. The value is treated as JSON if every reader can parse it. Other text becomes a JSON
+    /// string, and anything else stays bytes. With `exact`, that other text also stays bytes, so
+    /// that Kafka clients get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
         let Some(value) = self.value else {
@@ -276,8 +279,8 @@ impl Batch {
         Some(batches)
     }
 
-    /// Checks a Kafka batch in its stored form, which may be sparse, as [`Batch::of_kafka`] does,
-    /// but with any number of headers.
+    /// Validates a stored Kafka batch, which may be sparse. The checks are those of
+    /// [`Batch::of_kafka`], except that a record may have any number of headers.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].
@@ -357,8 +360,9 @@ impl Batch {
             .map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
     }
 
-    /// Returns the records of a Kafka batch as one plain batch. With `exact`, text that is not JSON
-    /// stays bytes, which is how brokers store it below [`KAFKA_LEVEL`].
+    /// Returns the records of a Kafka batch as one plain batch. With `exact`, a text value that is
+    /// not JSON is kept as bytes. Brokers store such values that way at feature levels below
+    /// [`KAFKA_LEVEL`].
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the records do not fit into one batch. Otherwise the same as

@@ -62,10 +62,10 @@ pub fn check_record_size(
     Ok(())
 }
 
-/// Encodes the text of a Kafka record as a JSON string. Returns `None` unless the string fits into
-/// a batch together with `beside` bytes of key and headers and with the headers of a dead letter.
-/// Escaping can multiply the size by up to six. Only a value that is already large may use a large
-/// batch.
+/// Encodes the text value of a Kafka record as a JSON string, which escaping can make up to six
+/// times larger. Returns `None` if the string does not fit into a batch. The batch must also have
+/// space for `beside` bytes of key and headers, and for the headers that dead-lettering adds. The
+/// limit of a large batch applies only if the text is already large before escaping.
 pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     const DEAD_LETTER_BYTES: usize = 64 << 10;
     let is_large = text.len() > RECORD_BYTES_MAX;

@@ -32,8 +32,8 @@ impl Batch {
         }
     }
 
-    /// Returns the result of `change` with this batch's receipts. Every method that changes a
-    /// batch's bytes drops them.
+    /// Applies `change` to the batch, and reattaches the batch's receipts to the result. This is
+    /// needed because every method that changes a batch's bytes drops the receipts.
     #[must_use]
     pub fn keeping_receipts(mut self, change: impl FnOnce(Self) -> Self) -> Self {
         let receipts = self.receipts.take();

@@ -6,12 +6,13 @@ use bytes::BytesMut;
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// The maximum number of offsets in one gap. Kafka clients count them with 31 bits.
+/// The maximum number of offsets in one gap. Kafka clients read a batch's offset count as a signed
+/// 32-bit integer.
 const GAP_OFFSETS_MAX: u32 = i32::MAX.cast_unsigned();
 
 impl Batch {
-    /// Returns the batch without its producer's id, epoch and sequence, which could be used to
-    /// fence that producer.
+    /// Returns the batch without its producer's id, epoch and sequence. A reader that learned these
+    /// values could use them to fence the producer.
     #[must_use]
     pub fn without_producer(&self) -> Self {
         if self.producer_id().is_nil() {
@@ -44,7 +45,7 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns gaps that cover a range of offsets.
+    /// Returns gaps, which are batches without records, that together cover a range of offsets.
     pub fn gaps(span: Range<Offset>) -> impl Iterator<Item = Self> {
         span.clone()
             .step_by(GAP_OFFSETS_MAX as usize)
@@ -62,9 +63,9 @@ impl Batch {
             })
     }
 
-    /// Checks that a broker could have stored the batch, so that readers of both protocols can read
-    /// it. The limits for publishing do not apply, because a dead letter, for example, may be
-    /// larger.
+    /// Checks that the batch is well-formed enough for a broker to have stored it, so that both
+    /// HTTP and Kafka clients can read it. The limits for publishing do not apply, because stored
+    /// records such as dead letters may exceed them.
     ///
     /// # Errors
     /// Fails if the batch is malformed or has no records.

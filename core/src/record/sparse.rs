@@ -11,7 +11,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 pub const COMPACTION_LEVEL: u16 = 6;
 /// The flag that marks a sparse batch. It is combined with the flags for the records' encoding.
 pub(super) const SPARSE: u16 = 0x200;
-/// The maximum number of offsets in one gap. Kafka clients count them with 31 bits.
+/// The maximum number of offsets in one gap. Kafka clients read a batch's offset count as a signed
+/// 32-bit integer.
 const GAP_MAX: u32 = i32::MAX as u32;
 
 /// The parts of a record that compaction examines.
@@ -235,7 +236,7 @@ mod tests {
         builder.build(40, LeaderEpoch(2), 1_000).unwrap()
     }
 
-    /// The same records in every form that logs hold.
+    /// Returns the same records in every batch format that a log can hold.
     fn forms(records: u32) -> Vec<Batch> {
         let plain = batch(records);
         let sent = plain.to_kafka().unwrap();

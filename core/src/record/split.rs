@@ -1,14 +1,15 @@
 //! Converts a stored batch to the plain batches that readers get. The result has several batches if
-//! records are missing from the stored batch, or if it is a Kafka batch that exceeds the limits of
-//! a plain one. A record that does not fit into an ordinary batch gets a large batch of its own.
+//! records are missing from the stored batch, or if the stored batch is a Kafka batch that exceeds
+//! the limits of a plain batch. A record that does not fit into an ordinary batch gets a large
+//! batch of its own.
 
 use super::{Batch, BatchBuilder, BatchError, FRAME_BYTES, ValueKind, kafka};
 use crate::ids::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::ops::Range;
 
-/// A batch is split at every multiple of this, so that a read in the middle need not convert what
-/// comes before.
+/// A batch is split at every multiple of this number of offsets, so that a read from the middle of
+/// the batch need not convert all earlier records.
 const WINDOW: u32 = BATCH_RECORDS_MAX as u32;
 
 impl Batch {
@@ -21,8 +22,8 @@ impl Batch {
         self.dense_in(0..Offset::MAX, usize::MAX)
     }
 
-    /// Like [`Batch::dense`], but omits the batches that end before `wanted`, and stops after the
-    /// batch that reaches the end of `wanted` or `bytes_max`.
+    /// Like [`Batch::dense`], but omits the batches that end before `wanted` starts. Stops once the
+    /// returned batches reach the end of `wanted` or a total size of `bytes_max`.
     ///
     /// # Errors
     /// Same as [`Batch::plain`].

@@ -36,8 +36,8 @@ pub struct TimeSearch {
 }
 
 impl TimeSearch {
-    /// Begins a search among these offsets. A negative timestamp means that a record has none, and
-    /// is never the greatest.
+    /// Begins a search among these offsets. A negative timestamp means that the record has no
+    /// timestamp, so a search for the greatest timestamp ignores that record.
     pub fn new(query: TimeQuery, offsets: Range<Offset>) -> Self {
         let (stops_at_first, floor_ms) = match query {
             TimeQuery::AtOrAfter(ms) => (true, ms),

@@ -49,7 +49,7 @@ pub enum Part {
 /// Ends a transaction in one partition or group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
-    /// The transaction's producer. The marker fences its lower epochs.
+    /// The transaction's producer. The marker fences all lower epochs of this producer.
     pub producer: ProducerEpoch,
     /// Whether the transaction is committed rather than aborted.
     pub commits: bool,
@@ -62,8 +62,8 @@ impl Marker {
     /// Returns the marker as a batch to append. A log tracks it like an idempotent producer's
     /// batch, with the transaction's number as the sequence.
     pub fn batch(&self, timestamp_ms: i64) -> Batch {
-        // The key and the value both begin with a version. The value's coordinator epoch stays 0,
-        // because transaction numbers serve its purpose.
+        // The key and the value both begin with a version number. The coordinator epoch in the
+        // value stays 0, because Pubsub uses transaction numbers instead.
         let (key, value) = ([0, 0, 0, u8::from(self.commits)], [0; 6]);
         let mut writer = Writer::new(32);
         writer.push(&KafkaRecord::without_headers(&key, &value));
@@ -145,8 +145,8 @@ impl Batch {
             .is_some_and(|(_, part)| part != Part::Records)
     }
 
-    /// Returns records of a committed transaction as ordinary ones, which need no marker. Other
-    /// batches stay as they are.
+    /// Converts a batch of a committed transaction to a non-transactional batch, which needs no
+    /// marker. Markers and non-transactional batches are returned unchanged.
     #[must_use]
     pub fn without_transaction(&self) -> Self {
         if !matches!(self.transaction(), Some((_, Part::Records))) {
@@ -158,8 +158,9 @@ impl Batch {
         self.with_frames(self.flags(), &[&inner])
     }
 
-    /// Tags the batch with the transaction that the coordinator verified it for. The tag is sent to
-    /// the leader in the base offset field, which is unused until the leader assigns offsets.
+    /// Tags the batch with the number of its transaction, which the coordinator has verified. The
+    /// tag is sent to the leader in the base offset field, which is unused until the leader assigns
+    /// offsets.
     #[must_use]
     pub fn verified(&self, number: TransactionNumber) -> Self {
         let mut bytes = bytes::BytesMut::from(&self.bytes[..]);
@@ -184,7 +185,7 @@ pub(crate) mod tests {
 
     const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 3 };
 
-    /// Returns one record of a transaction.
+    /// Returns a transactional batch with one record.
     pub(crate) fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
         let mut sent = Marker {
             producer,

@@ -14,11 +14,11 @@ pub const LARGE_BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch;large=tru
 pub const NDJSON: &str = "application/x-ndjson";
 /// Response header: the broker that responded.
 pub const BROKER_HEADER: &str = "x-pubsub-broker";
-/// Response header: the id of the broker's cluster. As a request header: only a broker of this
-/// cluster may act on the request.
+/// In a response, this header holds the id of the broker's cluster. In a request, it means that
+/// only a broker of that cluster may act on the request.
 pub const CLUSTER_ID_HEADER: &str = "x-pubsub-cluster-id";
-/// Precedes the names `.` and `..` in a path, where URL libraries would remove them. No valid name
-/// has a control character.
+/// A prefix that escapes the names `.` and `..` in a URL path, because URL libraries would
+/// otherwise remove them. The prefix is a control character, which no valid name contains.
 pub const DOT_NAME_PREFIX: &str = "%1B";
 /// Response header: the epoch of the partition's leader.
 pub const LEADER_EPOCH_HEADER: &str = "x-pubsub-leader-epoch";
@@ -480,8 +480,8 @@ mod tests {
 
     #[test]
     fn keys_keep_their_partition_from_release_to_release() {
-        // The published check value of CRC-32C over these nine digits is 0xe3069283; mixed it is
-        // 0xac7081cc.
+        // The published CRC-32C check value for these nine digits is 0xe3069283. The MurmurHash3
+        // finalizer turns it into 0xac7081cc.
         assert_eq!(partition_of_key(b"123456789", u32::MAX), 0xac70_81cc);
         assert_eq!(partition_of_key(b"123456789", 8), 4);
         assert_eq!(partition_of_key(b"anything", 1), 0);

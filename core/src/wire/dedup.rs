@@ -2,7 +2,8 @@
 
 use crate::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
-/// Request header: a publish with this key is stored once within its topic's window.
+/// Request header: publishes with the same key are stored only once within the topic's
+/// deduplication window.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 /// Validates an idempotency key.

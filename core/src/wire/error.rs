@@ -18,8 +18,8 @@ macro_rules! codes {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum ErrorCode {
             $($(#[doc = $doc])* #[serde(rename = $text)] $name,)*
-            /// An [`ExtendedCode`], or a code of a newer broker that this program does not know.
-            /// Never sent.
+            /// An [`ExtendedCode`], or a code from a newer broker that this program does not know.
+            /// Brokers never send the code `OTHER` itself.
             #[serde(other, rename = "OTHER")]
             Other,
         }

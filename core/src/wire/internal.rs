@@ -61,8 +61,8 @@ pub struct MessageBundle {
 }
 
 impl MessageBundle {
-    /// Serializes the request body. This is done here because the body may hold megabytes of
-    /// metadata, and this crate is optimized in every build.
+    /// Serializes the request body. The body may hold megabytes of metadata, so this function is in
+    /// this crate, which is compiled with optimizations in every build.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("messages are plain data")
     }
@@ -114,8 +114,8 @@ pub enum Message {
         /// The sender's accepted image.
         accepted: At,
     },
-    /// Voter to candidate: the response to ELECTION. From a higher id with `can_lead`, it is
-    /// Bully's "I take over".
+    /// Voter to candidate: the response to ELECTION. If the voter has a higher id than the
+    /// candidate and sets `can_lead`, this is Bully's "I take over".
     Ok {
         /// The round of the ELECTION.
         round: u64,
@@ -143,13 +143,13 @@ pub enum Message {
         epoch: ControllerEpoch,
         /// The candidate's accepted image.
         accepted: At,
-        /// The candidate's process. A start that is earlier than the known one indicates a
-        /// rolled-back volume.
+        /// Identifies the start of the candidate's process. If it is earlier than the last start
+        /// that the voter knows of, the candidate's volume was rolled back.
         start: Start,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The voter's last known start. A current start that does not follow it indicates a
-        /// rolled-back volume.
+        /// The last start of the voter's process that the candidate knows of. If the voter's
+        /// current start is neither this one nor a later one, the voter's volume was rolled back.
         expect_start: Option<Start>,
         /// Whether the current controller requested this claim, in which case leases are ignored.
         handover: bool,
@@ -158,7 +158,7 @@ pub enum Message {
     },
     /// Voter to candidate: the response to CLAIM, sent after the promise is synced (E2).
     Grant {
-        /// The claimed epoch if granted, else the voter's.
+        /// The claimed epoch if the promise is granted, otherwise the voter's current epoch.
         epoch: ControllerEpoch,
         /// Whether the voter promised.
         granted: bool,
@@ -172,8 +172,8 @@ pub enum Message {
         /// The voter's volume.
         storage_id: StorageId,
     },
-    /// Controller to all brokers: announces the controller once its barrier image is committed.
-    /// This is only a hint.
+    /// Controller to all brokers: announces the new controller once it has committed its first
+    /// image, which is called the barrier. This is only a hint.
     Coordinator {
         /// The controller's epoch.
         epoch: ControllerEpoch,
@@ -192,8 +192,8 @@ pub enum Message {
         body: ImageBody,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The voter's last known start. A current start that does not follow it indicates a
-        /// rolled-back volume.
+        /// The last start of the voter's process that the controller knows of. If the voter's
+        /// current start is neither this one nor a later one, the voter's volume was rolled back.
         expect_start: Option<Start>,
     },
     /// Voter to controller: the image is synced.
@@ -218,8 +218,8 @@ pub enum Message {
         /// The epoch of the broker that rejected the message.
         epoch: ControllerEpoch,
     },
-    /// Controller to every broker, every 250 milliseconds: renews the lease and the session, and
-    /// announces the committed image.
+    /// Controller to every broker, every 250 milliseconds: renews the controller's lease and the
+    /// broker's session, and announces the committed image.
     Heartbeat {
         /// The controller's epoch.
         epoch: ControllerEpoch,
@@ -281,9 +281,11 @@ pub enum Message {
     AlterIsr(AlterIsr),
     /// Controller to partition leader: refuse new publishes, because leadership is about to move.
     Pause(Pause),
-    /// Partition leader to controller: these partitions of the request have no publish in flight.
+    /// Partition leader to controller: the response to PAUSE. It lists the requested partitions
+    /// that have no publish in flight.
     Paused(Pause),
-    /// Anti-entropy of hints; see [`crate::control::gossip`].
+    /// Broker to broker: exchanges hints about brokers, such as their addresses. See
+    /// [`crate::control::gossip`].
     Gossip(crate::control::gossip::GossipMessage),
 }
 
@@ -342,7 +344,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Returns the start of the process.
+    /// Returns the value that identifies this start of the broker's process.
     pub fn start(&self) -> Start {
         Start {
             boot: self.boot,
@@ -363,7 +365,8 @@ pub struct AlterIsr {
     pub broker_epoch: BrokerEpoch,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
-    /// Compare-and-set token.
+    /// The version of the partition's state that the request is based on, used as a compare-and-set
+    /// token.
     pub part_epoch: PartEpoch,
     /// The requested ISR members, each with its broker epoch as known to the leader.
     pub isr: Vec<(BrokerId, BrokerEpoch)>,
@@ -413,8 +416,8 @@ pub struct ReplicateReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicateOutcome {
-    /// The follower's synced log matches the leader's below `match_end`. This offset is what the
-    /// request proved, not the follower's own log end.
+    /// The follower's synced log matches the leader's below `match_end`. The follower's log may
+    /// extend further, but the request did not prove that the rest matches.
     Matched {
         /// The exclusive end of the range that is proven to match.
         match_end: Offset,
@@ -432,7 +435,8 @@ pub enum ReplicateOutcome {
         /// The newer leader's epoch.
         leader_epoch: LeaderEpoch,
     },
-    /// The follower's image does not assign this replica to it (yet), or the registration differs.
+    /// The follower's image does not, or not yet, assign this replica to the follower, or the
+    /// request names another registration of the follower.
     Unknown,
     /// The follower's disk is full.
     Full,

@@ -43,8 +43,9 @@ pub enum Kind {
     /// A [`crate::group::work::Look`], which scans the records of a work queue. The response is an
     /// `Option` of [`crate::group::work::Found`].
     Look = 8,
-    /// A partition of the internal topic for delayed records, its leader epoch, and a topic. The
-    /// response is an `Option` of the number of publishes pending there for that topic.
+    /// A request that names a partition of the internal topic for delayed records, that partition's
+    /// leader epoch, and a target topic. The response is an `Option` of the number of delayed
+    /// publishes that the partition holds for the target topic.
     Delayed = 9,
     /// A [`crate::peer::Request`].
     Rpc = 10,
@@ -172,7 +173,7 @@ pub enum KafkaRequest {
     ListOffset(TopicPartition, i64),
 }
 
-/// Encodes fetched records for a client of another broker.
+/// Encodes fetched records as the response to a broker that forwarded a Kafka client's fetch.
 pub fn write_fetched(all: &[Fetched]) -> Vec<u8> {
     let length = |fetched: &Fetched| fetched.batches.iter().map(Bytes::len).sum::<usize>();
     let heads: Vec<_> = all

@@ -99,7 +99,8 @@ pub struct RedriveRequest {
 }
 
 impl RedriveRequest {
-    /// Returns the first request of a redrive of these dead letters, or of all.
+    /// Returns the first request of a redrive. If `dead_letters` is `None`, all dead letters are
+    /// redriven.
     pub fn new(topic: impl Into<String>, dead_letters: Option<Vec<DeadLetterId>>) -> Self {
         Self {
             topic: topic.into(),
@@ -139,7 +140,7 @@ impl Redriven {
         }
     }
 
-    /// Adds the response to the next request of the same redrive.
+    /// Merges the response to a follow-up request of the same redrive into this result.
     pub fn merge(&mut self, more: Self) {
         self.redriven += more.redriven;
         self.already_redriven += more.already_redriven;

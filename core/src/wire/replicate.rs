@@ -227,7 +227,7 @@ mod tests {
                 prop_assert!(decode(bytes.freeze()).is_err());
             } else {
                 bytes[at] = value;
-                // Any outcome is acceptable, because header fields have no checksum.
+                // Decoding may succeed or fail, because header fields have no checksum.
                 let _ = decode(bytes.freeze());
             }
         }

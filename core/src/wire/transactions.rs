@@ -26,7 +26,8 @@ pub struct TransactionList {
 }
 
 impl TransactionList {
-    /// Lists the incomplete transactions among these; with a topic, only those that write to it.
+    /// Lists the transactions in `all` that are incomplete. If `topic` is given, lists only those
+    /// that write to that topic.
     pub fn new(
         mut all: Vec<(TransactionalId, Description)>,
         topic: Option<&str>,

@@ -1,16 +1,16 @@
 //! Tracks the existing service accounts from watch events, and builds the account lists that
 //! brokers get.
 //!
-//! Brokers reject a token that was issued to an unlisted account before its namespace's
-//! `complete_before_ms`. That time advances only after a deletion, so the lists stay the same while
-//! nothing happens.
+//! Each namespace's list has a time, `complete_before_ms`. Brokers reject a token if its account is
+//! not listed and the token was issued before that time. The time advances only after an account is
+//! deleted, so the lists stay the same while nothing happens.
 
 use pubsub_core::access::accounts::{AccountKeys, ServiceAccounts};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Covers the delay of a watch, and the difference between the clocks of the operator and the API
-/// server.
+/// A safety margin for `complete_before_ms`. It covers the delay of watch events, and the
+/// difference between the clocks of the operator and the API server.
 const MARGIN_MS: i64 = 10_000;
 
 /// The accounts of one namespace.
@@ -27,9 +27,10 @@ pub(super) struct Roll {
     /// The namespace, or `None` for all.
     scope: Option<String>,
     namespaces: BTreeMap<String, Namespace>,
-    /// The pages of a list that is not complete yet.
+    /// The accounts received so far from a paginated list request that is still in progress.
     listing: BTreeMap<String, Namespace>,
-    /// When the last list was complete. Any account may have been deleted unnoticed before that.
+    /// When the last full listing of the accounts finished. Before that time, any account may have
+    /// been deleted unnoticed.
     listed_ms: Option<i64>,
 }
 
@@ -50,7 +51,8 @@ impl Roll {
     }
 
     pub(super) fn end_list(&mut self, now_ms: i64) {
-        // A namespace that is gone needs an empty list.
+        // Keep an empty account list for each namespace that no longer exists, so that brokers
+        // reject its tokens.
         for name in self.namespaces.keys().chain(&self.scope) {
             self.listing.entry(name.clone()).or_default();
         }

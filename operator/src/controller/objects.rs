@@ -1,5 +1,5 @@
 //! The cache of watched objects, indexed by topic name to find objects that declare the same topic.
-//! Pure: time is an argument.
+//! This module does no IO, and takes the time as an argument.
 
 use crate::crd::Topic;
 use crate::owner::Owner;
@@ -66,8 +66,8 @@ fn version(topic: &Topic) -> Option<u64> {
 }
 
 /// Returns whether a change to an object requires a pass. Changes to the status and finalizers do
-/// not, because passes write those themselves. If others change them, the next resync corrects
-/// that.
+/// not, because passes write those fields themselves. If another client changes them, the next
+/// resync corrects them.
 fn concerns_a_pass(old: &Topic, new: &Topic) -> bool {
     let (was, is) = (&old.metadata, &new.metadata);
     was.uid != is.uid
@@ -182,7 +182,8 @@ impl Objects {
         if named.is_some() || stays(owner) {
             return named;
         }
-        // An object that has had no pass yet is not indexed under its full name.
+        // Also search the objects that have not had a pass yet. They are not indexed under their
+        // topic's full name, which includes the tenant's prefix.
         let prefix = tenancy.prefix(&key.namespace);
         let neighbors = self
             .entries

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// After this many consecutive failed surveys, the cached group figures are dropped, because their
-/// lag is outdated.
+/// After this many consecutive failed surveys, the cached group statistics are dropped, because
+/// their lag is outdated.
 const UNANSWERED_MAX: u32 = 3;
 
 /// The groups of each topic that has any.
@@ -22,7 +22,7 @@ type Groups = BTreeMap<String, GroupsStatus>;
 /// The result of one survey.
 #[derive(Debug)]
 pub(super) struct Survey {
-    /// The new group figures, or `None` to keep the previous ones.
+    /// The new group statistics, or `None` to keep the previous ones.
     pub(super) groups: Option<Groups>,
     /// Each topic's owner as stored on the brokers, or `None` if the request failed.
     pub(super) owners: Option<BTreeMap<String, Option<Value>>>,
@@ -48,7 +48,8 @@ pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender
     }
 }
 
-/// Returns the new group figures, or `None` to keep the previous ones.
+/// Returns the new group statistics, or `None` to keep the previous ones. After too many
+/// consecutive failures, returns empty statistics.
 fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
     *unanswered = if found.is_some() {
         0
@@ -67,8 +68,8 @@ pub(super) fn unmanaged<'a>(
 ) -> Vec<&'a str> {
     let owned = |stored: &Option<Value>| match stored.as_ref().map(Owner::read) {
         None => false,
-        // The owner is not a `Topic`. The topic counts as managed by something else, unless it is
-        // only assigned to a namespace.
+        // The stored owner is not a `Topic` object. If it is a namespace, the topic is unmanaged.
+        // Any other owner means that another tool manages the topic.
         Some(None) => stored.as_ref().and_then(Assignment::read).is_none(),
         Some(Some(owner)) => {
             let key = Key {

@@ -60,7 +60,7 @@ pub(crate) enum Seen<K> {
     },
 }
 
-/// One stream of events, and what its listing has found so far.
+/// The state of one watch, including the objects that its current listing has found so far.
 struct Scope {
     namespace: Option<String>,
     listing: BTreeSet<Key>,
@@ -134,7 +134,8 @@ impl<K: Kind> Watch<K> {
     pub(crate) async fn next(&mut self) -> Seen<K> {
         loop {
             let Some((scope, event)) = self.events.next().await else {
-                // Watches never end. If they did, there would be no further events.
+                // This should not happen, because watches never end. If they did, there would be no
+                // further events to return.
                 return std::future::pending().await;
             };
             if let Some(seen) = self.understand(scope, event) {
@@ -194,8 +195,8 @@ fn key(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) ->
     }
 }
 
-/// Returns the object if this operator can parse it. An object from a newer version must not block
-/// all other objects.
+/// Returns the object if this operator can parse it. An object that cannot be parsed, such as one
+/// written for a newer operator, is skipped so that it does not block all other objects.
 fn readable<K: Kind>(
     object: DeserializeGuard<K>,
     listing: Option<&mut BTreeSet<Key>>,

@@ -187,7 +187,8 @@ pub(super) fn definitions() -> [CustomResourceDefinition; 2] {
         usage
             .additional_printer_columns
             .clone_from(&tenant.additional_printer_columns);
-        // So that one request writes the whole copy.
+        // Remove the status subresource, so that a single request can write a whole `TenantUsage`,
+        // including its status.
         usage.subresources = None;
         let Some(schema) = tenant
             .schema
@@ -196,7 +197,8 @@ pub(super) fn definitions() -> [CustomResourceDefinition; 2] {
         else {
             continue;
         };
-        // The spec may be omitted, but the rule for the prefix needs one.
+        // The spec may be omitted. It gets a default, because the validation rule for the prefix
+        // needs a spec.
         schema.required = None;
         if let Some(spec) = schema
             .properties

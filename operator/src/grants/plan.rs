@@ -1,4 +1,5 @@
-//! Decides which `Grant` objects are applied to the brokers, and in what form. Pure.
+//! Decides which `Grant` objects are applied to the brokers, and in what form. This module does no
+//! IO.
 //!
 //! Grants in the operator's namespace belong to the administrator and apply as written. A tenant's
 //! Grants are confined to its prefix. All others are ignored, because their authors could otherwise

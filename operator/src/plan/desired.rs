@@ -1,4 +1,5 @@
-//! A spec in the brokers' terms, and how a topic differs from it.
+//! Converts a spec to the brokers' topic settings, and finds the settings in which a topic differs
+//! from the spec.
 
 use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use pubsub_core::amount;
@@ -10,7 +11,8 @@ use pubsub_core::wire::admin::{
 use serde_json::Value;
 use std::fmt;
 
-/// The brokers' default replication factor, if there are that many brokers.
+/// The brokers' default replication factor. In a cluster with fewer brokers, the default is the
+/// number of brokers.
 const USUAL_REPLICATION_FACTOR: u32 = 3;
 
 /// A spec in the brokers' terms. If `replication_factor` or `min_isr` is `None`, the brokers choose
@@ -35,7 +37,7 @@ pub struct Desired {
     pub compact: bool,
     /// Whether a replica that lacks records may lead.
     pub unclean_election: bool,
-    /// How keys select partitions; `None` leaves that as it is.
+    /// How keys select partitions. `None` keeps the topic's current partitioner.
     pub partitioner: Option<Partitioner>,
     /// How long idempotency keys are remembered; `None` is the brokers' default.
     pub dedup_window_ms: Option<u64>,
@@ -71,8 +73,8 @@ pub fn listed(differences: &[Difference]) -> String {
         .join(", ")
 }
 
-/// Returns the options that go with the creation of a topic, or with a change that corrects these
-/// differences.
+/// Returns the topic options to send when creating a topic, or when changing it to correct
+/// `differences`.
 pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
     let partitioner = spec.partitioner.map(|partitioner| match partitioner {
         crd::Partitioner::Crc32c => Partitioner::Crc32c,

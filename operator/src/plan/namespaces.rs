@@ -1,8 +1,8 @@
-//! Whether a namespace may acquire a topic. Records pass between namespaces only with the consent
-//! of the owner (`spec.transferTo`) or of the administrator. Pure.
+//! Decides whether a namespace may acquire a topic. Records pass between namespaces only with the
+//! consent of the owner (`spec.transferTo`) or of the administrator. This module does no IO.
 //!
-//! A topic and its dead-letter topic count as one: brokers copy records from the first to the
-//! second, and a grant to read the first covers the second.
+//! A topic and its dead-letter topic are treated as a unit, because brokers copy records from the
+//! topic to the dead-letter topic, and a grant to read the topic also covers its dead letters.
 
 use super::{Claim, Objection};
 use crate::owner::Assignment;
@@ -30,8 +30,8 @@ pub(super) fn check(
     let companion = claim.companion.as_ref();
     let assignment = topic.and_then(assignment);
     if name.ends_with(DEAD_LETTERS) {
-        // Brokers create it without an owner. Unless it was assigned, it belongs to the namespace
-        // of its source.
+        // Brokers create a dead-letter topic without an owner. Unless it was assigned to a
+        // namespace, it belongs to the namespace of its source topic.
         return match (companion, topic) {
             (Some(source), _) if assignment.is_none() => allowed(name, source, claim),
             (_, Some(topic)) => allowed(name, topic, claim),
@@ -112,8 +112,9 @@ mod tests {
             json!({"kind": "Topic", "namespace": "other", "transferTo": "n"}),
         ));
         let (absent, unmanaged) = (None, Some(None));
-        // The topic, its companion, and the objection for an ordinary namespace and for one that
-        // may adopt unmanaged topics.
+        // Each case lists the topic's name, the topic's owner, the companion's owner, the expected
+        // objection for an ordinary namespace, and the expected objection for a namespace that may
+        // adopt unmanaged topics.
         let cases = [
             ("jobs", absent.clone(), absent.clone(), None, None),
             ("jobs", of("n"), absent.clone(), None, None),

@@ -17,7 +17,8 @@ fn spec() -> TopicSpec {
     }
 }
 
-/// The topic of [`spec`], written by this object at the present generation.
+/// Returns an observation in which the topic matches [`spec`] and is owned by the test object at
+/// its current generation.
 fn settled() -> Observed {
     let mut topic = topic(3, 3);
     topic.config.owner = Some(claim().me.to_value());

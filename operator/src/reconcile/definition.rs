@@ -1,5 +1,5 @@
-//! Whether a Topic is being deleted only because its CRD is. The object itself looks the same in
-//! both cases.
+//! Detects whether a Topic object is being deleted only because its CRD was deleted. The object
+//! itself looks the same as after an ordinary deletion.
 
 use super::Pass;
 use crate::crd::Topic;
@@ -36,11 +36,11 @@ impl Pass<'_> {
         }
     }
 
-    /// Every account may read the discovery document, which omits the verb `create` for a
-    /// terminating CRD.
+    /// Returns whether the API server's discovery document shows the CRD as terminating or gone.
+    /// Every account may read that document, which omits the verb `create` for a terminating CRD.
     async fn is_terminating_in_discovery(&self) -> Result<bool, kube::Error> {
-        // A deletion increments the generation, so objects that are deleted together share this
-        // wait.
+        // Wait for the discovery document to catch up. The wait counts from when the deletion was
+        // first seen as a new generation, so objects that are deleted together wait only once.
         tokio::time::sleep_until(self.job.generation_since + DISCOVERY_LAG_MAX).await;
 
         let served = self

@@ -29,7 +29,8 @@ pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
 }
 
 /// Returns whether an object has had a topic that must be deleted with it. An object that never had
-/// a topic needs no finalizer until the brokers respond, and one would only delay its deletion.
+/// a topic needs no finalizer until the brokers respond. An earlier finalizer would only delay the
+/// object's deletion.
 pub(super) fn may_leave_a_topic(topic: &Topic) -> bool {
     topic.had_topic() && needs_finalizer(topic.spec.deletion_policy)
 }
@@ -44,8 +45,8 @@ enum Ownership {
     /// The responding broker does not have the topic. That broker may be lagging, so the controller
     /// has to confirm this.
     Missing,
-    /// The object does not own the topic according to a broker that knows no controller, and may
-    /// therefore be stale.
+    /// The responding broker reports that the object does not own the topic. That broker knows no
+    /// controller, so its response may be stale.
     Unsure,
 }
 
@@ -162,8 +163,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Assigns an unowned dead-letter topic to this namespace. It outlives its source topic, which
-    /// is the only record of its namespace.
+    /// Assigns the topic's dead-letter topic to this namespace if it has no owner. The dead-letter
+    /// topic outlives the source topic, and without the source topic nothing would show which
+    /// namespace it belongs to.
     async fn keep_dead_letters(&self) -> Result<(), CallError> {
         let owner = self.me.left_behind(&self.context.config.place.namespace);
         if owner.is_none() || self.name.ends_with(DEAD_LETTERS) {
@@ -370,7 +372,7 @@ mod tests {
             let context = Context { kube, ..cut_off() };
             let mut leaving = going(object("t", 1));
             leaving.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
-            // The heir as the watch reported it a moment ago.
+            // The watch cache still shows the heir as it was a moment ago.
             let known = Job {
                 heir: Owner::of(&object("heir", 1)),
                 ..job(leaving)

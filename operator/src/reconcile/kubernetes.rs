@@ -187,8 +187,8 @@ pub(crate) fn names_ending(refusal: &kube::core::Status) -> bool {
 
 fn event(type_: EventType, reason: &str, note: &str) -> Event {
     let note = &note[..note.floor_char_boundary(NOTE_BYTES_MAX)];
-    // The recorder treats an Event as a repetition of an earlier one regardless of its note, unless
-    // the action differs. So the action includes a hash of the note.
+    // The recorder ignores the note when it decides whether an Event repeats an earlier one, but it
+    // does compare the action. The action therefore includes a hash of the note.
     let mut hasher = DefaultHasher::new();
     note.hash(&mut hasher);
     Event {

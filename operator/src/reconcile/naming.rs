@@ -17,8 +17,8 @@ use pubsub_core::access::source_topic;
 use pubsub_core::ids::TopicName;
 use tracing::warn;
 
-/// Returns the names under which the namespace may already have the object's records, best first,
-/// and the name for a new topic.
+/// Returns two values: the names of existing topics that may already hold the object's records, in
+/// order of preference, and the name to use for a new topic.
 fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> (Vec<String>, String) {
     let new = prefixed(tenancy.prefix(namespace), topic.declared_name());
     let mut earlier = vec![
@@ -101,8 +101,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the first of these topics that belongs to the namespace. A dead-letter topic without
-    /// an owner follows its source.
+    /// Returns the first of these topics that belongs to the object's namespace. A dead-letter
+    /// topic without an owner belongs to the namespace of its source topic.
     async fn first_of_namespace(&self, names: Vec<String>) -> Result<Option<String>, Outcome> {
         for name in names {
             let source = Some(source_topic(&name)).filter(|source| *source != name);
@@ -151,8 +151,9 @@ impl Pass<'_> {
         })
     }
 
-    /// Handles an object of a namespace that is not served. It loses its finalizer and keeps its
-    /// topic. If the operator of another release manages it, nothing is written.
+    /// Handles an object in a namespace that the operator does not serve. The object's finalizer is
+    /// removed and its topic is kept. If the operator of another Helm release manages the object,
+    /// nothing is written.
     pub(super) async fn ignore(&mut self) -> Result<Again, kube::Error> {
         let before = self.topic.status.clone().unwrap_or_default();
         let is_marked = before

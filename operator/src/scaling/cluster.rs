@@ -1,5 +1,5 @@
-//! The requests that scaling sends to the brokers. Each names the cluster, so a broker of another
-//! one rejects it.
+//! The requests that scaling sends to the brokers. Each request carries the cluster id, so a broker
+//! of another cluster rejects it.
 
 use anyhow::Context;
 use http::{HeaderValue, Method};
@@ -10,7 +10,8 @@ use pubsub_core::wire::admin::{
 };
 use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 
-/// Below the client's response timeout, so that the broker reports why a change failed.
+/// The timeout for a change on the brokers. It is shorter than the client's response timeout, so
+/// that the broker can still report why a change failed.
 const CHANGE_TIMEOUT_MS: u32 = 8_000;
 
 /// One cluster behind the configured addresses.

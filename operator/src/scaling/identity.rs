@@ -1,5 +1,6 @@
-//! Identifies the cluster that a StatefulSet runs. The Service can also route to a second cluster,
-//! which knows nothing about the brokers that hold the records.
+//! Identifies the Pubsub cluster that a StatefulSet runs. This is needed because the Service might
+//! also route to brokers that have formed a second cluster. Such a cluster knows nothing about the
+//! brokers that hold the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +37,8 @@ impl Identity {
     }
 }
 
-/// Checks that the cluster that responded is the StatefulSet's. It may replace the recorded one
-/// once that has no volume left.
+/// Checks that the responding cluster is the one that the StatefulSet runs. A different cluster is
+/// accepted only if none of the recorded cluster's claims still exist.
 ///
 /// `claims` maps the UIDs of the existing claims to their names.
 pub(super) fn check(

@@ -7,10 +7,12 @@ use anyhow::Context;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 
-/// The field manager under which the manifest is applied. It is Helm's, because Helm 4 refuses to
-/// change fields that another manager owns, and could not take the StatefulSet back.
+/// The field manager under which the manifest is applied. The operator uses Helm's name, because
+/// Helm 4 refuses to change fields that another manager owns. With any other name, Helm could not
+/// resume managing the StatefulSet.
 pub(super) const INSTALLER: &str = "helm";
-/// What `kubectl rollout restart` adds to the pod template. Removing it would restart all brokers.
+/// The annotation that `kubectl rollout restart` adds to the pod template. Removing it would
+/// restart all brokers.
 pub(super) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// The contents of the chart's ConfigMap.
@@ -75,8 +77,8 @@ impl Manifest {
         object
     }
 
-    /// Returns what to apply to the live StatefulSet, whose claim template cannot change. The write
-    /// fails if `live` is outdated.
+    /// Returns the object to apply to the live StatefulSet. It keeps the live claim template, which
+    /// is immutable, and the live resource version, so that the write fails if `live` is outdated.
     pub(super) fn update(&self, live: &Value, replicas: u32) -> Value {
         let restarted_at =
             live["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT].as_str();
@@ -120,9 +122,10 @@ pub(super) fn count(value: &Value) -> Option<u32> {
     value.as_u64().and_then(|count| u32::try_from(count).ok())
 }
 
-/// Returns `managedFields` in which the fields of whoever installed the StatefulSet belong to
-/// [`INSTALLER`]'s server-side apply, or `None` if they already do. Otherwise a setting that is
-/// removed from the chart's values would stay in the StatefulSet.
+/// Returns `managedFields` in which the fields set by the StatefulSet's original installer are
+/// reassigned to [`INSTALLER`]'s server-side apply, or `None` if they already belong to it. Without
+/// this reassignment, a setting that is removed from the chart's values would stay in the
+/// StatefulSet.
 pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     let is_installer = |entry: &Value| {
         let by_name =

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tracing::debug;
 
-/// The field manager for the fields that must remain when Helm takes the StatefulSet back.
+/// The field manager for the fields that must remain if Helm resumes managing the StatefulSet.
 const KEEPER: &str = "pubsub-operator";
 
 /// The inputs of a pass.
@@ -152,7 +152,8 @@ impl Pass<'_> {
         Ok(cluster)
     }
 
-    /// Records the cluster that responded, or returns why it is not this StatefulSet's.
+    /// Records the id of the cluster that responded. If the StatefulSet runs a different cluster,
+    /// returns a finding that explains the mismatch instead.
     async fn identify(
         &self,
         cluster: &Cluster,
@@ -284,9 +285,10 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the metadata that keeps upgrades, rollbacks and pruning from deleting the
-    /// StatefulSet, and deletes it with the release. Its owner is the headless Service, which
-    /// exists in both modes.
+    /// Returns the annotations and the owner reference for the StatefulSet. The annotations keep
+    /// upgrades, rollbacks and pruning from deleting it. The owner reference deletes it when the
+    /// Helm release is uninstalled. The owner is the headless Service, which exists whether or not
+    /// `broker.managed` is set.
     async fn tether(&self) -> anyhow::Result<Value> {
         let services: Api<Service> = Api::namespaced(self.context.kube.clone(), self.namespace());
         let service = services
@@ -369,12 +371,12 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Deletes the StatefulSet and leaves its pods running. The next pass creates one with the new
-    /// claim template, which adopts them.
+    /// Deletes the StatefulSet and leaves its pods running. The next pass creates a StatefulSet
+    /// with the new claim template, and that StatefulSet adopts the pods.
     async fn delete_without_pods(&self, live: &Value) -> anyhow::Result<()> {
         let api = statefulsets(self.context);
-        // A dry run validates the new StatefulSet, because Kubernetes validates an object before it
-        // checks whether the name is taken.
+        // First validate the new StatefulSet with a dry run. Kubernetes validates an object before
+        // it checks whether the name is taken, so a conflict (409) means that the object is valid.
         let successor = serde_json::from_value(self.manifest.create(1, None))?;
         match api
             .create(
@@ -464,8 +466,9 @@ impl Pass<'_> {
                     "is being expanded".to_owned(),
                 ))
             }
-            // The operator may not read storage classes, but the API server checks them, as it does
-            // resource quotas.
+            // The API server rejected the expansion because of the storage class or a resource
+            // quota. The operator cannot check this beforehand, because it has no permission to
+            // read storage classes.
             Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {
                 let class = claim
                     .spec

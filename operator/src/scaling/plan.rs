@@ -8,8 +8,8 @@
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::collections::BTreeSet;
 
-/// The replication factor of internal topics. A drain that leaves fewer live brokers lowers it, and
-/// `min_isr` with it.
+/// The replication factor of internal topics. If a drain leaves fewer live brokers than this, it
+/// lowers their replication factor and their `min_isr`.
 const INTERNAL_REPLICAS: u32 = 3;
 
 /// The reason for refusals that are caused by a second cluster.
@@ -18,7 +18,7 @@ pub(super) const OTHER_CLUSTER: &str = "OtherCluster";
 /// The configuration from the chart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted {
-    /// 0 stops all brokers, and removes none.
+    /// The wanted number of brokers. 0 stops all brokers without removing any from the cluster.
     pub(super) brokers: u32,
     /// Brokers up to this id count as voters, even while one of them waits to regain its vote.
     pub(super) founders: u32,
@@ -99,7 +99,8 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     let Some(brokers) = &seen.brokers else {
         return Step::Wait("BrokersUnreachable", "no broker responds".to_owned());
     };
-    // This also protects a cluster whose id was never recorded.
+    // Remove no broker if some ready pods belong to another cluster. Unlike the check of the
+    // cluster id, this also works if no id was ever recorded.
     if seen.replicas > wanted.brokers && seen.has_unlisted_brokers() {
         let message = format!(
             "{} brokers are ready, but the cluster that responded has only {}, so no broker is removed",
@@ -108,8 +109,9 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
         );
         return Step::Refuse(OTHER_CLUSTER, message);
     }
-    // Matches a broker that was stopped without a drain, or that joined just before it was stopped.
-    // Its volume may have a partition's only replica.
+    // Find stopped brokers that must be started again: those that were stopped without a drain, or
+    // that joined just before they were stopped. Such a broker's volume may have a partition's only
+    // replica.
     let is_missed = |broker: &&BrokerDescription| {
         id(broker) > seen.replicas
             && (broker.holds > 0 || broker.voter)
@@ -126,7 +128,8 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     let (staying, leaving): (Vec<_>, Vec<_>) = brokers
         .iter()
         .partition(|broker| id(broker) <= wanted.brokers);
-    // A voter's drain was started manually, so it is not cancelled.
+    // Cancel the drain of any broker that is to stay. Voters are exempt, because the operator never
+    // drains a voter, so such a drain was started manually.
     if let Some(broker) = staying
         .iter()
         .find(|broker| broker.draining && id(broker) > voters)

@@ -107,8 +107,8 @@ impl<'a> Report<'a> {
             info!(reason, detail = message, "scaling");
             EventType::Normal
         };
-        // The recorder counts events that differ only in their note as repetitions, and keeps the
-        // first note.
+        // Put the start of the message into the action. The recorder treats events that differ only
+        // in their note as repetitions, and would keep only the first note.
         let action = message[..message.floor_char_boundary(128)].to_owned();
         let event = Event {
             type_,
@@ -127,8 +127,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Writes the status if it has changed, and returns its phase. A part that is `None` was not
-    /// examined.
+    /// Writes the status if it has changed, and returns its phase. `volumes` is `None` if the pass
+    /// did not examine the volumes.
     pub(super) async fn write(
         &self,
         wanted: Option<u32>,
@@ -141,8 +141,8 @@ impl<'a> Report<'a> {
             .scaling_blocked
             .set(i64::from(phase == Phase::Blocked));
         let before = self.status.data.clone().unwrap_or_default();
-        // Unlike the phase, `readyBrokers` cannot be mistaken for the result of an earlier upgrade
-        // with a different count.
+        // Scripts wait on `readyBrokers` rather than on the phase, because a `Ready` phase may be
+        // left over from an earlier upgrade with a different broker count.
         let ready = wanted
             .filter(|_| brokers.phase == Phase::Ready)
             .map(|count| count.to_string());

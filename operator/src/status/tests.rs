@@ -130,7 +130,8 @@ fn ready_is_true_only_for_a_settled_topic_that_is_available() {
 #[test]
 fn each_outcome_has_its_reason() {
     let refused = |objection| Outcome::Refused(objection, text());
-    // Accepted, Programmed, Ready, Reconciling and Stalled.
+    // Each case lists the status and reason of the conditions Accepted, Programmed, Ready,
+    // Reconciling and Stalled, in that order.
     let cases = [
         (
             Outcome::Settled,

@@ -36,7 +36,8 @@ pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
     }
 }
 
-/// Returns the number of in-sync replicas and of replicas for the least replicated partition.
+/// Returns the number of in-sync replicas and the total number of replicas of the partition that
+/// has the fewest in-sync replicas.
 pub(super) fn worst(topic: &TopicDescription) -> Option<(usize, usize)> {
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     let sizes = topic.partitions.iter().map(|partition| {

@@ -1,5 +1,5 @@
 //! Resolves a `Subscription` to a group and topics on the brokers, and checks that its namespace
-//! may use them. Pure.
+//! may use them. This module does no IO.
 
 use super::status::{Group, Outcome};
 use crate::controller::objects::Key;
@@ -21,7 +21,8 @@ pub(super) struct Known {
     pub(super) grants: GrantSpecs,
 }
 
-/// Returns the namespace of the Topic that an object names, if that is not its own.
+/// Returns the namespace of the Topic that a Subscription refers to, or `None` if that is the
+/// Subscription's own namespace.
 pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
     object
         .spec
@@ -30,8 +31,8 @@ pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
         .filter(|named| Some(*named) != object.metadata.namespace.as_deref())
 }
 
-/// Returns an object's group. A group that the status already names is kept even if the prefix has
-/// changed, because it holds the progress.
+/// Returns an object's group. If the status already names a group, that group is kept even if the
+/// tenant's prefix has changed, because the consumers' progress is stored under that name.
 pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, Outcome> {
     let namespace = Key::of(object).namespace;
     let with = |prefix: &str| Group {
@@ -40,7 +41,8 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
-        // On another team's topic, a group without the prefix may belong to that team.
+        // Do not keep the earlier group for another team's topic, because a group without this
+        // tenant's prefix may belong to that team.
         (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
             .then_some(group)
     });
@@ -72,12 +74,13 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
 }
 
 impl Known {
-    /// Indexes the brokers' topics by their owners. A tenant can forge the owner of its own topics
-    /// to receive another team's dead letters, so an owner outside a topic's tenant is ignored.
+    /// Indexes the brokers' topics by the objects that own them. A tenant could write another
+    /// team's object as the owner of one of its own topics, in order to receive that team's dead
+    /// letters. An owner outside the topic's tenant is therefore ignored.
     ///
     /// Several topics can name the same object, because a topic may keep the owner that an earlier
-    /// object of that name wrote. Topics whose owner no other tenant could have written have
-    /// priority, followed by the topic of the newest object.
+    /// object of that name wrote. In that case, a topic is preferred if no other tenant could have
+    /// written its owner. After that, the topic with the most recently created owner is preferred.
     pub(super) fn new(
         tenancy: Arc<Tenancy>,
         topics: Vec<TopicDescription>,
@@ -114,7 +117,8 @@ impl Known {
         }
     }
 
-    /// Returns the topic of a Topic in the object's namespace.
+    /// Returns the brokers' topic for the `Topic` object called `name` in the Subscription's
+    /// namespace.
     pub(super) fn own_topic(
         &self,
         object: &Subscription,
@@ -157,7 +161,8 @@ impl Known {
                     .values()
                     .any(|grant| self.lets_read(grant, &namespace, &topic.name))
         };
-        // One message for both cases, so that a team cannot probe for the Topics of another.
+        // Use the same message whether the Topic is missing or not granted, so that a team cannot
+        // find out which Topics another team has.
         topic.filter(is_granted).ok_or_else(|| {
             let text = format!(
                 "namespace {other} has no Topic {name} that this namespace may read: it needs a Topic resource of that name, \
@@ -175,7 +180,8 @@ impl Known {
                 .split_once('/')
                 .is_some_and(|(of, _)| of == namespace)
         };
-        // `a.dead` starts with the prefix `a.`, but that tenant may not grant access to it.
+        // The dead-letter topic `a.dead` of topic `a` starts with the tenant prefix `a.`, but does
+        // not belong to that tenant. That tenant must not be able to grant access to it.
         let intrudes = |pattern: &str| {
             let mut prefixes = self.tenancy.tenants.values().flatten();
             prefixes.any(|prefix| {
@@ -323,8 +329,8 @@ mod tests {
 
     #[test]
     fn of_several_topics_that_name_one_object_the_current_one_counts() {
-        // The namespace, and two topics with the second at which their owner was created. The first
-        // is the right one.
+        // Each case has a namespace and two topics, each with the creation time of its owner in
+        // seconds. The first topic is the expected one.
         for (namespace, topics) in [
             ("n", [("n.new", 2), ("n.old", 1)]),
             ("n", [("n.orders", 1), ("removed.trap", 2)]),

@@ -1,4 +1,5 @@
-//! Builds the broker requests for a `Subscription`, and interprets the responses. Pure.
+//! Builds the broker requests for a `Subscription`, and interprets the responses. This module does
+//! no IO.
 
 use super::names::{self, Known};
 use super::status::{Group, Outcome, Progress};
@@ -30,9 +31,10 @@ pub(super) struct Wanted {
 /// group.
 type Claim = (String, Option<String>, String, String);
 
-/// The object that configures each group and topic when several compete. The oldest wins, and ties
-/// within one second go by name. Two namespaces can share a topic only with different prefixes for
-/// their groups.
+/// For each group and topic, the object that may configure them if several objects compete. The
+/// oldest object wins. Among objects created in the same second, the lowest name wins. Objects in
+/// different namespaces never compete, because two namespaces can share a topic only if their
+/// groups have different prefixes.
 #[derive(Debug, Default)]
 pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
@@ -166,13 +168,15 @@ impl Wanted {
             .unwrap_or(usual);
         let mut same = WorkSettings::from(found.clone());
         same.dead_letter_topic.clone_from(&wanted.dead_letter_topic);
-        // A pause is an emergency measure, which only a spec that mentions it may undo.
+        // Compare `paused` only if the spec sets it. A manual pause is an emergency measure, so a
+        // spec that omits the field must not undo it.
         same.paused = wanted.paused.map(|_| found.paused);
         (same == *wanted && found.dead_letter_topic == dead_letters).then(|| found.clone())
     }
 
-    /// Returns the request that applies the settings. It includes the default of a newer setting
-    /// only to undo another value, because older brokers reject the field.
+    /// Returns the request that applies the settings. Older brokers reject the fields of newer
+    /// settings. So if such a setting should have its default value, it is sent only if the group
+    /// currently has a different value.
     pub(super) fn request(&self, group: Option<&GroupStatus>) -> WorkSettings {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);
@@ -252,8 +256,8 @@ impl Wanted {
 
 /// Converts a failed broker request to an outcome.
 pub(super) fn failed(error: &CallError) -> Outcome {
-    // The message is the same every time. One that counted attempts would cause a status write for
-    // each attempt.
+    // The message omits details such as the number of attempts, because every change of the message
+    // would cause a status write.
     let away = "the brokers do not respond for this group: check `kubectl get pods`, and if they are running, the operator's log";
     let Some(problem) = error.problem() else {
         return Outcome::Unknown("BrokersUnreachable", away.to_owned());

@@ -24,7 +24,7 @@ const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 /// The outcome of a pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The group takes records as declared.
+    /// The settings are applied, and the group's workers can take records.
     Taking(Progress),
     /// The settings are applied, but members of the group poll the topic in order. A group cannot
     /// use both modes at once.
@@ -119,7 +119,7 @@ pub(super) fn status(
                 .then(|| count(at.skipped_dead_letters)),
             ..SubscriptionStatus::default()
         },
-        // Drop the figures, because the group belongs to another object or the topic is gone. Keep
+        // Drop the counts, because the group belongs to another object or the topic is gone. Keep
         // the group's name, because the progress is stored under it.
         Outcome::Refused(..) => SubscriptionStatus {
             group: before.group.clone(),

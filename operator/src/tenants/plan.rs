@@ -1,4 +1,4 @@
-//! Builds the broker request for a `Tenant`, and computes its status. Pure.
+//! Builds the broker request for a `Tenant`, and computes its status. This module does no IO.
 
 use crate::crd::ByteSize;
 use crate::crd::tenant::{Amounts, Tenant, TenantStatus};
@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The owner of the brokers' tenants that the operator manages.
+/// The owner name that marks a tenant on the brokers as managed by the operator.
 pub(super) const OWNER: &str = "pubsub-operator";
 /// How old the observation time in an otherwise unchanged status may become before it is rewritten.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
@@ -269,9 +269,11 @@ fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
     }
 }
 
-/// Returns whether a status is to be written now. New usage alone is written once per `interval`.
+/// Returns whether a status should be written now. If only the usage has changed, it is written at
+/// most once per `interval`.
 pub(super) fn is_due(before: &TenantStatus, now: &TenantStatus, interval: Duration) -> bool {
-    // A tenant near a quota may cross it all the time, so that condition counts as usage.
+    // Compare only the first condition, `Ready`. `QuotaReached` is treated like usage, because it
+    // may flip constantly for a tenant near a quota.
     let facts = |status: &TenantStatus| {
         (
             status.prefix.clone(),

@@ -34,7 +34,7 @@ enum Way {
 /// One rule set with its bounds.
 #[derive(Debug)]
 pub struct Check {
-    /// Model and weakened rule.
+    /// Names the model and the rule that the check weakens.
     pub name: &'static str,
     pub expect: Expect,
     /// Cheap enough for an unoptimised build.
@@ -313,7 +313,8 @@ fn replicates(name: &'static str, expect: Expect, model: Replication) -> Check {
     Check::new(name, expect, Search::Replication(model, Way::EveryState))
 }
 
-/// Bounds in the order records, epochs, ISR changes, crashes, losses.
+/// Returns a replication model with these bounds, in order: records, epochs, ISR changes, crashes
+/// and losses.
 fn bounds(rule: replication::Rule, bounds: (usize, u8, u8, u8, u8)) -> Replication {
     let (records, epochs, wishes, crashes, losses) = bounds;
     Replication {

@@ -26,9 +26,11 @@ pub enum Rule {
     AmnesiacVoter,
     VoterReplacedInOneStep,
     CandidateSurvivesAccept,
-    /// An accepted image does not end a candidacy of its epoch (F1), but still binds the vote (F2).
+    /// Accepting an image does not end the voter's own candidacy in that epoch (rule F1 is off),
+    /// but still binds its vote to the proposer (F2).
     WithoutF1,
-    /// An accepted image does not bind the vote (F2), but still ends a candidacy of its epoch (F1).
+    /// Accepting an image does not bind the voter's vote to the proposer (rule F2 is off), but
+    /// still ends its own candidacy in that epoch (F1).
     WithoutF2,
     /// A promise is made to a broker id instead of a volume.
     PromiseNamesBroker,
@@ -36,8 +38,8 @@ pub enum Rule {
     RolledBackAccepts,
     /// A rolled-back volume makes no promises and accepts no images, but can be a candidate.
     RolledBackStands,
-    /// The rolled-back copy is from the current run. Its `boot` is not lower than the registered
-    /// one, so the rollback is not detected.
+    /// The volume is rolled back to a copy taken during the broker's current run. The copy's `boot`
+    /// counter is not lower than the registered one, so the rollback is not detected.
     RolledBackUnnoticed,
 }
 
@@ -134,8 +136,8 @@ impl Election {
         has(self.voters_of(&voter.accepted), volume) && (self.may_promise(voter) || old)
     }
 
-    /// Returns the first voters of a founded cluster, if every broker id promised (unanimity
-    /// instead of a majority).
+    /// Returns the initial voters of a new cluster, or `None` unless every broker id has promised.
+    /// Founding a cluster needs all founders rather than a majority.
     fn founders(&self, me: Volume, grants: Volumes) -> Option<Volumes> {
         let mut chosen = BTreeMap::from([(self.ids[usize::from(me)], me)]);
         for volume in (0..)
@@ -151,7 +153,8 @@ impl Election {
             .then(|| chosen.values().fold(0, |set, volume| set | 1 << volume))
     }
 
-    /// Wins if the promises suffice, and proposes the barrier.
+    /// Makes the candidate the winner if it has enough promises. The winner then proposes the
+    /// barrier, which is the first image of its epoch.
     fn try_win(&self, state: &mut State, me: Volume) {
         let voter = &state.voters[usize::from(me)];
         let Role::Claiming { grants, best } = &voter.role else {
@@ -241,8 +244,9 @@ impl Election {
         Some(())
     }
 
-    /// A claim names the volume that it expects (`expect_storage`). A candidate resends the claim
-    /// to the voters of its image.
+    /// Returns whether a claim is addressed to volume `to`. A claim names the volume that it
+    /// expects (`expect_storage`), so it reaches only voters. A candidate also resends the claim to
+    /// the voters of its accepted image.
     fn is_asked(&self, state: &State, from: Volume, voters: Volumes, to: Volume) -> bool {
         let claimant = &state.voters[usize::from(from)];
         let again = matches!(claimant.role, Role::Claiming { .. });

@@ -1,4 +1,4 @@
-//! The part of a batch that remains when a log starts inside it.
+//! Trims the first records from a batch, for a log whose start offset lies inside the batch.
 
 use super::{put_varint, sign, take_bytes, take_varint};
 use crate::ids::Offset;
@@ -11,9 +11,9 @@ use std::ops::Range;
 const LAST_OFFSET_DELTA: Range<usize> = 23..27;
 
 impl Batch {
-    /// Returns a batch of the same form that begins at `start`, or `None` if there is no record at
-    /// or after `start`. Records keep their offsets and timestamps. A batch that is trimmed loses
-    /// its producer.
+    /// Returns a batch in the same format that begins at `start`, or `None` if there is no record
+    /// at or after `start`. Records keep their offsets and timestamps. A batch that is trimmed
+    /// loses its producer id, epoch and sequence.
     ///
     /// # Errors
     /// Same as [`Batch::plain`].
@@ -108,8 +108,8 @@ mod tests {
     use crate::ids::{LeaderEpoch, Offset};
     use crate::record::{Batch, BatchBuilder, Compression, Thinned, ValueKind};
 
-    /// Returns the offsets 100 to 299 as a plain, a compressed and a Kafka batch, and each also
-    /// with most records compacted away.
+    /// Returns batches with the offsets 100 to 299 in plain, compressed and Kafka format. Each is
+    /// returned both whole and with most records removed by compaction.
     fn forms() -> Vec<Batch> {
         let mut builder = BatchBuilder::new();
         for index in 0..200 {

@@ -31,8 +31,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Corrects a producer's header as Kafka does: some clients omit the greatest timestamp, which
-    /// searches rely on.
+    /// Corrects the timestamp fields in the Kafka header that a producer sent, as Kafka does. Some
+    /// clients omit the batch's greatest timestamp, but searches by timestamp rely on it.
     pub(super) fn with_create_time(self, delta_max: i64) -> Self {
         let greatest =
             i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);

@@ -109,7 +109,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Body<T> {
     }
 }
 
-/// Reads the options from an object, and passes its other members on.
+/// Wraps the members of a JSON object. It stores the topic options in `options`, and passes all
+/// other members to the request's deserializer.
 struct Others<'a, A> {
     members: A,
     options: &'a mut TopicOptions,

@@ -1,5 +1,6 @@
-//! Error codes that were added after [`ErrorCode`] was released. That enum is exhaustive, so it
-//! reads them as [`ErrorCode::Other`], and a [`Problem`] keeps their name in its `type`.
+//! Error codes that were added after [`ErrorCode`] was released. That enum is exhaustive and cannot
+//! gain variants, so these codes are deserialized as [`ErrorCode::Other`]. A [`Problem`] keeps the
+//! code's name in its `type` field.
 
 use super::{ErrorCode, Problem};
 use serde::ser::SerializeMap;
@@ -24,7 +25,8 @@ pub enum ExtendedCode {
     /// A tenant has reached its quota for stored bytes or partitions. Retrying does not help until
     /// that changes.
     QuotaExceeded,
-    /// The idempotency key of a publish was used for another request within the topic's window.
+    /// The idempotency key of a publish was used for another request within the topic's
+    /// deduplication window.
     IdempotencyKeyReused,
 }
 
@@ -57,8 +59,8 @@ impl ExtendedCode {
             Self::TenantNotFound | Self::KeyNotFound | Self::DelayedRecordNotFound => 404,
             Self::RateLimited => 429,
             Self::IdempotencyKeyReused => 422,
-            // As in RFC 4331. A 403 or 409 would promise producers that no earlier attempt stored
-            // their records.
+            // RFC 4331 uses 507 for an exceeded quota. Producers would take a 403 or 409 as a
+            // guarantee that no earlier attempt stored their records.
             Self::QuotaExceeded => 507,
         }
     }

@@ -41,8 +41,8 @@ pub struct OpenJob {
 }
 
 impl JobList {
-    /// Describes a page that a coordinator has just reported. `now_ms` is in milliseconds since the
-    /// Unix epoch.
+    /// Builds the response from a page of jobs that a coordinator has just reported. `now_ms` is in
+    /// milliseconds since the Unix epoch.
     pub fn new(
         group: String,
         topic: String,
@@ -84,7 +84,7 @@ pub struct RetryRequest {
 }
 
 impl RetryRequest {
-    /// Returns the request for these jobs, or for all waiting jobs.
+    /// Returns a request to retry the given jobs, or all waiting jobs if `jobs` is `None`.
     pub fn new(topic: impl Into<String>, jobs: Option<Vec<JobId>>) -> Self {
         Self {
             topic: topic.into(),

@@ -1,6 +1,6 @@
-//! A group's settings for a work queue, and its counts. These types have every field;
-//! [`super::GroupSettingsRequest`] and [`super::GroupWork`] cannot gain fields, because callers
-//! construct them.
+//! A group's settings for a work queue, and the queue's record counts. The types in this module are
+//! the complete versions of [`super::GroupSettingsRequest`] and [`super::GroupWork`]. Adding fields
+//! to those two types would break callers that construct them.
 
 use super::{BeginAt, DeadLetterMode};
 use crate::access::DEAD_LETTERS;
@@ -76,7 +76,8 @@ impl WorkSettings {
         }
     }
 
-    /// Omits the settings that brokers of 0.2.0 would reject, where they have their default values.
+    /// Omits each setting that brokers of version 0.2.0 would reject, if the setting has its
+    /// default value.
     #[must_use]
     pub fn without_new_defaults(self) -> Self {
         let backoff = Backoff::default();
