@@ -23,24 +23,25 @@ pub(super) struct Pushes {
     /// The partitions that this broker leads and that have a replica on the other broker.
     pub(super) led: Turns,
     /// Partitions that may have something to send. Any code that gives a partition something to
-    /// send must add it here, because no timer does.
+    /// send must add the partition here, because no timer checks for unsent data.
     pub(super) queue: Turns,
     /// Partitions whose only update is a new high watermark. If a commit is imminent, the update is
-    /// sent with that commit's records, because a separate request would delay them.
+    /// sent with that commit's records, because a separate request would delay those records.
     deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
     /// Nothing is sent before this time. The backoff grows while the broker does not respond.
     ready_at: Mono,
     backoff_ms: u64,
-    /// Since when all requests have failed, on the `steady` clock.
+    /// The time since which all requests have failed, on the `steady` clock.
     failing_since: Option<u64>,
     /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
     /// leader epoch in which the read was requested.
     pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// Partitions that wait for a free slot in `loads`, and whose publishers wait for this
-    /// follower.
+    /// Partitions that need a free slot in `loads` urgently, because their publishers are waiting
+    /// for this follower.
     pub(super) wait_urgent: Turns,
-    /// The other partitions that wait for a free slot in `loads`. They also wait for the throttle.
+    /// The partitions that need a free slot in `loads` but are not urgent. They must also wait for
+    /// the throttle.
     pub(super) wait_throttled: Turns,
     pub(super) throttle: Throttle,
 }
@@ -137,8 +138,8 @@ impl Pushes {
 }
 
 impl Replicas {
-    /// Returns the followers' brokers that have not responded for seconds. Small messages may still
-    /// reach them.
+    /// Returns the follower brokers that have not responded to replication requests for several
+    /// seconds. Smaller messages may still reach those brokers.
     pub fn unresponsive(&self) -> BTreeSet<BrokerId> {
         let has_failed = |link: &Pushes| {
             link.failing_since
@@ -232,8 +233,8 @@ impl Replicas {
             return;
         };
         if link.outstanding.is_none() && link.ready_at <= now {
-            // One item is enough to detect that a broker is back, however many partitions wait for
-            // it.
+            // Send only one item to a broker that is down. That is enough to detect when it is
+            // back, however many partitions have data for it.
             let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
             let items = self.gather_items(id, &mut link, if is_down { 1 } else { usize::MAX });
             if !items.is_empty() {
@@ -341,7 +342,7 @@ impl Replicas {
         };
         if progress.load == Load::No {
             // Records before the log start are deleted. A follower that lacks them restarts its log
-            // there.
+            // at the leader's log start.
             progress.next = progress.next.max(log.start);
         }
         if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
@@ -371,8 +372,8 @@ impl Replicas {
             Load::No | Load::Asked(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Asked(_) => match leading.tail.from(progress.next) {
                 Some(found) => take(found.map(attach), limit),
-                // Find the matching offset with empty items first. Reading from disk is only
-                // worthwhile after that.
+                // First send items without batches, to find the offset up to which the follower's
+                // log matches. Reading from disk is only worthwhile after that.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
                 None => {
@@ -490,8 +491,8 @@ impl Replicas {
         let Some(progress) = leading.followers.get_mut(&id) else {
             return;
         };
-        // A response from an earlier process implies nothing about the log of the current one
-        // (KIP-903).
+        // A response from an earlier process of the follower implies nothing about the log of its
+        // current process (KIP-903).
         if bound && progress.registration != Some(request.to_epoch) {
             return;
         }
@@ -534,8 +535,9 @@ impl Replicas {
                 self.start_over(partition, id, next, hold);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // Do not adopt the epoch. The next image may make this broker the leader in that
-                // epoch.
+                // Step down, but do not adopt the newer epoch. The next image may make this broker
+                // the leader in that epoch, and a replica starts leading only in an epoch above
+                // those it has adopted.
                 self.set_part(partition, super::replica::Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }

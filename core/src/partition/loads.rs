@@ -1,5 +1,5 @@
-//! Disk reads for followers that are behind the in-memory tail. Each link runs only a few at a
-//! time.
+//! Disk reads for followers that are behind the in-memory tail. Each link runs only a few reads at
+//! a time.
 
 use super::leader::Load;
 use super::link::Pushes;
@@ -58,8 +58,9 @@ impl Replicas {
         });
     }
 
-    /// Releases loaded batches. A read that is still in progress keeps its slot until it completes,
-    /// because two reads of one partition could not be distinguished.
+    /// Releases loaded batches. A read that is still in progress keeps its slot until it completes.
+    /// Otherwise a second read of the partition could start, and the two results could not be
+    /// distinguished.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
         if let (Load::Ready(_), Some(link)) = (load, self.links.get_mut(&id)) {
             link.loads.remove(&partition);
@@ -75,7 +76,8 @@ impl Replicas {
         from: Offset,
         mut batches: Vec<Batch>,
     ) {
-        // Compaction may have extended a gap over the follower's log end.
+        // Compaction may have extended a gap batch so that it starts below the follower's log end.
+        // Cut off that part.
         if let Some(first) = batches
             .first_mut()
             .filter(|first| first.is_gap() && first.base_offset() < from)

@@ -113,13 +113,14 @@ impl Log {
         self.touch(id);
     }
 
-    /// Records that the log matches its leader's below `end`. Returns the state that the write `id`
-    /// must store, if any.
+    /// Records that the log matches its leader's log below `end`. Returns the verification state
+    /// that the write `id` must store, if any.
     pub(super) fn verify(&mut self, id: WriteId, end: Offset) -> Option<Verified> {
         let epoch = self.leader_epoch;
         let is_known =
             self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
-        // A record from the current epoch proves the same, so nothing needs to be stored.
+        // If the last record is from the current epoch, it already proves that the log matches the
+        // current leader's, so nothing needs to be stored.
         if is_known || self.end == 0 || self.epoch_before(self.end) == epoch {
             return None;
         }
@@ -139,9 +140,9 @@ impl Log {
         }
     }
 
-    // A write in flight may sync records that a later write removes. They must never count as
-    // synced. Otherwise this replica, on becoming leader, would count their unsynced replacements
-    // as synced.
+    // A write in flight may sync records that a later write removes. Those offsets must never count
+    // as synced. Otherwise, if this replica became the leader, it would treat the unsynced records
+    // that replace them as synced.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
         for (.., end) in &mut self.unsynced {

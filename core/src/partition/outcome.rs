@@ -60,9 +60,9 @@ pub enum AppendError {
         /// The higher epoch.
         epoch: u16,
     },
-    /// The log holds later records of this idempotent producer's epoch, and these records are not
-    /// among the tracked batches. Either they were stored and are no longer tracked, or the later
-    /// records overtook them. This request wrote nothing.
+    /// The log holds later records from the same producer and epoch, and the request's records are
+    /// not among the tracked batches. Either the request's records were stored and are no longer
+    /// tracked, or the later records overtook them. This request wrote nothing.
     #[error(
         "later records of this producer are already stored, so this request wrote nothing. Either an \
          earlier attempt already stored these records, or a later batch overtook them and they were never \
@@ -97,8 +97,8 @@ pub enum AppendError {
     /// Only the shell returns this error.
     #[error("too many records are waiting to be written")]
     Overloaded,
-    /// The leader of the delayed records has reached its limit of pending records. Definite. Only
-    /// the shell returns this error.
+    /// The broker that schedules the delayed records has reached its limit of pending records.
+    /// Definite. Only the shell returns this error.
     #[error("too many delayed records are waiting")]
     TooManyDelayed,
 }

@@ -37,8 +37,8 @@ impl ProducerBatch {
         })
     }
 
-    /// Returns the sequence after the last record's. If the epoch has used all sequences, this is
-    /// one more than the largest.
+    /// Returns the sequence number that follows the batch's last record. If the epoch has used all
+    /// sequence numbers, this is one more than the largest valid number.
     fn next_sequence(&self) -> u64 {
         u64::from(self.producer.first_sequence) + u64::from(self.count)
     }
@@ -58,8 +58,9 @@ pub(super) enum Verdict {
     Refused(AppendError),
 }
 
-/// Orders producers of different partitions by their last batch. It consists of the write that
-/// appended the batch (`None` if it was loaded from disk) and the batch's timestamp.
+/// A sort key that orders the producers of all partitions by their last batch. It consists of the
+/// write that appended the batch (`None` if the batch was loaded from disk) and the batch's
+/// timestamp.
 pub(super) type LastUse = (Option<WriteId>, i64);
 
 /// All idempotent producers of one log.
@@ -100,8 +101,8 @@ impl Producers {
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
-    /// Tracks an appended batch. Returns producers, each with the offset below which its batches
-    /// are no longer tracked.
+    /// Tracks an appended batch. Returns the producers for which old batches were dropped, each
+    /// with the offset below which its batches are no longer tracked.
     ///
     /// Batches that may still be truncated are kept, plus [`PRODUCER_BATCHES_MAX`] batches before
     /// them, so that a truncation restores the earlier state.
@@ -147,8 +148,8 @@ impl Producers {
         self.held.values().filter_map(VecDeque::back).copied()
     }
 
-    /// Finds the producer that has been idle longest, if all its batches are committed. One with an
-    /// open transaction is not idle.
+    /// Finds the producer that has been idle longest, among those whose batches are all committed.
+    /// A producer with an open transaction is not idle.
     fn find_idlest(&self, high_watermark: Offset) -> Option<(Offset, Uuid, LastUse)> {
         let is_open = |id| {
             let number = self
@@ -176,8 +177,8 @@ impl Producers {
         self.by_last.remove(&last);
         self.held.remove(&id);
         self.incomplete = true;
-        // Stop at its last batch, because the same write may hold a later batch with which the
-        // producer starts over.
+        // Remove metadata only up to the producer's last batch, because the same write may hold a
+        // later batch with which the producer starts over.
         Some((id, last + 1))
     }
 
@@ -212,9 +213,10 @@ impl Producers {
     /// Checks a batch against the tracked batches of its producer. The log starts at `log_start`.
     ///
     /// A higher epoch starts a new sequence and fences the lower epochs. An HTTP producer may start
-    /// with any sequence. A Kafka producer has several batches in flight, so it must start with 0.
-    /// Otherwise its second batch could overtake a first one that was rejected. The exception is an
-    /// unknown producer that may have been evicted.
+    /// with any sequence number. A Kafka producer must start with 0, because it has several batches
+    /// in flight, and its second batch could otherwise overtake a first batch that was rejected. As
+    /// an exception, an unknown Kafka producer may start with any number if it may have been
+    /// evicted.
     pub(super) fn judge(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let begin = || match producer.is_kafka() && producer.first_sequence != 0 {
             true => Verdict::Refused(AppendError::OutOfOrder { expected: 0 }),
@@ -269,8 +271,8 @@ impl Producers {
                 base_offset: batch.base_offset + into,
                 timestamp_ms: batch.timestamp_ms,
             },
-            // Kafka clients treat a duplicate error as success, and older brokers would pass it on
-            // as one.
+            // Return `OutOfOrder` instead of `Duplicate`. Kafka clients treat a duplicate error as
+            // success, and older brokers would pass `Duplicate` on to them as such an error.
             None if producer.is_kafka() => {
                 Verdict::Refused(AppendError::OutOfOrder { expected: next })
             }
@@ -509,8 +511,8 @@ mod tests {
             assert_eq!(enter(&mut producers, id, id), []);
         }
         assert_eq!(enter(&mut producers, many, 0), [], "nothing is committed");
-        // Eviction covers only up to each producer's last batch, so a batch that it appends in the
-        // same write stays tracked.
+        // Eviction removes a producer's batches only up to its last known batch, so a new batch
+        // that the producer appends in the same write stays tracked.
         let both = [(Uuid::from_u128(1), 1), (Uuid::from_u128(2), 2)];
         assert_eq!(enter(&mut producers, many + 1, 2), both);
     }

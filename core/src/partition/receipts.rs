@@ -223,7 +223,8 @@ impl Table {
     }
 }
 
-/// Returns the receipt that a publisher's batch requests.
+/// Returns the receipt that the leader must issue when it appends a publisher's batch, or `None` if
+/// the batch has no idempotency key.
 pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
     batch.receipts().first()?.list.first()
 }
@@ -317,7 +318,8 @@ mod tests {
         TopicId(Uuid::from_u128(number))
     }
 
-    /// Enters a row of a thousand receipts for the key that is named after the offset.
+    /// Adds a row of a thousand receipts, whose idempotency key is `base_offset` as text. Returns
+    /// the key's hash.
     fn enter(table: &mut Table, topic: TopicId, base_offset: Offset) -> KeyHash {
         let key = KeyHash::new(topic, None, &base_offset.to_string());
         let used = KeyUse {

@@ -25,8 +25,9 @@ impl Replicas {
             .get(&self.config.me)
             .filter(|entry| entry.run_id == self.config.run_id);
         let Some(mine) = mine.map(|entry| entry.broker_epoch) else {
-            // Before this process has registered, there is nothing to do. After that, a newer
-            // process has taken over the broker id, and this process must stop serving.
+            // The image does not register this process. If it was never registered, there is
+            // nothing to do yet. If it was, a newer process has taken over the broker id, and this
+            // process must stop serving.
             if self.registered.take().is_some() {
                 let all: Vec<_> = self.replicas.keys().copied().collect();
                 all.into_iter()

@@ -1,21 +1,24 @@
 //! Decides when a leader starts its next commit (group commit).
 //!
 //! A commit costs every replica about the same for few records as for many, and all partitions
-//! share the disk and the links. So the records of all partitions wait while one commit is in
-//! flight. They then wait briefly for the publishers that this commit acknowledged to publish
-//! again. Otherwise the publishers would split into two halves that take turns.
+//! share the disk and the links. So while one commit is in flight, new records wait in all
+//! partitions. When that commit completes, the leader waits briefly for the publishers that it just
+//! acknowledged to publish again. Otherwise the publishers would split into two halves that take
+//! turns, and each commit would carry only one half.
 
 use crate::Mono;
 use crate::limits::GATHER_BYTES_MAX;
 
-/// The maximum time that records wait for a commit of other partitions, whose followers may be
-/// slower than their own.
+/// The maximum time that records wait for an in-flight commit of other partitions, in milliseconds.
+/// The wait is limited because those partitions may have slower followers.
 pub(super) const IN_FLIGHT_MS: u64 = 10;
-/// The bounds of the wait for publishers that were just acknowledged. The wait is twice the
-/// duration of the last commit, because a busy machine slows down both commits and publishers.
+/// The bounds of the time that the leader waits for just-acknowledged publishers to publish again,
+/// in milliseconds. Within these bounds, the wait is twice the duration of the last commit, because
+/// a busy machine slows down both commits and publishers.
 pub(super) const RETURN_MS_MIN: u64 = 2;
 pub(super) const RETURN_MS_MAX: u64 = 8;
-/// The maximum number of consecutive commits after which the leader does not wait for publishers.
+/// The maximum number of consecutive commits for which the leader skips the wait for acknowledged
+/// publishers.
 const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,8 +44,8 @@ pub(super) struct Rounds {
     is_urgent: bool,
     /// Whether the shell may have more appends in its inbox.
     is_unflushed: bool,
-    /// The number of upcoming commits after which the leader does not wait for publishers, because
-    /// too few published again last time.
+    /// The number of upcoming commits for which the leader skips the wait for acknowledged
+    /// publishers, because too few of them published again during the last wait.
     skip: u32,
     skipped_last: u32,
     /// When the last commit started.
@@ -91,8 +94,9 @@ impl Rounds {
                     return false;
                 }
                 let longer = (2 * self.skipped_last + 1).min(SKIPPED_MAX);
-                // Require three quarters. Publishers at a fixed rate send two thirds as many
-                // records in this time, and gain nothing from the wait.
+                // Keep waiting after future commits only if at least three quarters of the
+                // acknowledged publishers published again. Publishers that send at a fixed rate
+                // reach only two thirds during the wait, and gain nothing from it.
                 self.skipped_last = if 4 * returned >= 3 * acknowledged {
                     0
                 } else {
@@ -131,7 +135,7 @@ impl Rounds {
         self.is_unflushed || matches!(self.phase, Phase::Returning { .. })
     }
 
-    /// Returns when the current wait ends, if anything depends on that.
+    /// Returns when the current wait ends, or `None` if no step is needed at that time.
     pub(super) fn deadline(&self, has_records: bool) -> Option<Mono> {
         match self.phase {
             Phase::Open => None,

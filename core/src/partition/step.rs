@@ -85,18 +85,19 @@ pub enum Input {
         /// The new log start. It may lie inside a batch, which then stays on disk.
         to: Offset,
     },
-    /// Asks whether this broker still leads in the given epoch. The result is exactly one
-    /// [`Action::Confirmed`]. It is immediate if the broker knows that it does not lead. Otherwise
-    /// it comes when every in-sync replica has accepted a request that was sent after this input,
-    /// or when leadership ends. A caller that needs a timeout must stop waiting on its own.
+    /// Checks whether this broker still leads in the given epoch. The result is exactly one
+    /// [`Action::Confirmed`]. That action is immediate if the broker knows that it does not lead.
+    /// Otherwise it comes when every in-sync replica has accepted a request that was sent after
+    /// this input, or when leadership ends. There is no timeout, so a caller that needs one must
+    /// apply its own.
     Confirm {
         /// Matches the result to this input.
         ticket: Ticket,
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
     },
-    /// Reports whether this broker's storage accepts writes. If it does not, publishes and appends
-    /// as a follower are rejected.
+    /// Reports whether this broker's storage accepts writes. If it does not, this broker rejects
+    /// both publishes and the records that leaders replicate to it.
     Storage { healthy: bool },
     /// Reports whether the groups' topic still accepts writes while the storage is full for all
     /// other topics.
@@ -178,7 +179,7 @@ pub enum Action {
         /// The broker whose disk has lost the records.
         broker: BrokerId,
         partition: TopicPartition,
-        /// The lost offsets. More may be lost.
+        /// The offsets that are known to be lost. Further offsets may be lost too.
         offsets: std::ops::Range<Offset>,
     },
     /// An invariant is violated, but continuing loses no data. Count it, log it and report it.

@@ -1,16 +1,18 @@
 //! Decides which of two logs holds all committed records, given that at least one of them is intact
 //! (R7).
 //!
-//! If one log is a prefix of the other, the longer one wins. If they differ at an offset, the
-//! record that the newer leader had wins, because every leader has all committed records. The epoch
-//! in which a record was written does not identify that leader. A later leader may have committed
-//! an older record, and corruption may have undone the truncation that this caused.
+//! If one log is a prefix of the other, the longer log wins. If the logs differ at an offset, the
+//! log that matches the newer leader wins, because every leader has all committed records.
+//!
+//! The epoch in which a record was written is not enough to identify that leader. A later leader
+//! may have committed a record from an older epoch, which made another replica truncate its
+//! conflicting record from a newer epoch. Corruption may then have undone that truncation.
 
 use crate::ids::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-/// The newest leader whose log a replica is known to match. It decides between two logs that
-/// differ.
+/// The newest leader whose log a replica is known to match. If two logs differ, the log that
+/// matches the newer leader wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     /// That leader's epoch; 0 if there is none.
@@ -41,8 +43,8 @@ impl LogSummary {
         self.rank(common_end) > other.rank(common_end)
     }
 
-    /// Returns an offset below which both logs hold the same records. It is exact unless it is
-    /// below a high watermark.
+    /// Returns an offset below which both logs hold the same records. The result is the exact point
+    /// at which the logs diverge, unless it is below the high watermark of either log.
     pub(super) fn common_end(&self, other: &Self) -> Offset {
         let shared_epochs = self
             .epochs
@@ -83,7 +85,8 @@ impl LogSummary {
     }
 
     /// Returns the offset below which this log's epochs are unknown. A log that was reset knows no
-    /// epoch below its start. Those records are deleted, so any log counts as equal there.
+    /// epoch below its start. The records below that offset are deleted, so comparisons treat them
+    /// as equal to those of any other log.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

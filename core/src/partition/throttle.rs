@@ -1,21 +1,24 @@
 //! Throttles the catch-up of followers outside the ISR while clients publish.
 //!
-//! Catch-up competes with publishes for the link, the disks and the CPUs, so the link pauses after
-//! each transfer in proportion to the transfer's duration. That needs no configured rate, and
-//! adapts to the hardware. Bytes that are published to the lagging partitions in the meantime cause
-//! no pause. The backlog therefore shrinks at any publish rate at which it would shrink without the
-//! throttle, and at least a fifth as fast.
+//! Catch-up competes with publishes for the link, the disks and the CPUs. So after each catch-up
+//! transfer, the link pauses in proportion to the transfer's duration. This needs no configured
+//! rate, and adapts to the hardware.
+//!
+//! Bytes that are published to the lagging partitions in the meantime are sent without a pause. So
+//! whenever the backlog would shrink without the throttle, it also shrinks with the throttle, and
+//! at least a fifth as fast.
 
 use crate::Mono;
 use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX};
 
 /// A pause is this many times as long as the transfer before it.
 const PAUSE_FACTOR: usize = 4;
-/// The maximum pause. It is needed because a transfer may have been slow due to an outage.
+/// The maximum pause, in milliseconds. Without this limit, a transfer that was slow because of an
+/// outage would cause a very long pause.
 const PAUSE_MS_MAX: u64 = 1_000;
 /// Clients count as publishing for this long after an append.
 const PUBLISHING_MS: u64 = 100;
-/// The bytes of each request that cause no pause, because they delay other traffic no more than a
+/// This many bytes of each request cause no pause, because they delay other traffic no more than a
 /// publish does.
 const FREE_BYTES: usize = 64 << 10;
 /// The maximum credit: the bytes that can be published during one transfer and its pause, at a rate

@@ -10,7 +10,8 @@ const BACKLOG_BATCHES: usize = 96;
 /// The time to transfer the backlog when nothing else uses the link.
 const FULL_SPEED_MS: u64 = (BACKLOG_BATCHES * BATCH_BYTES / LINK_BYTES_PER_MS) as u64;
 
-/// Broker 3 is in sync in partition 1, and lacks the backlog of partition 0.
+/// A test cluster in which broker 3 is in sync in partition 1, and has a backlog to catch up on in
+/// partition 0.
 struct CatchUp {
     world: World,
     /// The request in flight to broker 3, and its arrival time.

@@ -1,5 +1,5 @@
-//! Checks that idle partitions cost nothing, and that no update for a follower waits for a
-//! keep-alive.
+//! Checks that idle partitions cause no work, and that updates reach a follower without waiting for
+//! a keep-alive.
 
 use super::super::*;
 use super::world::*;
@@ -137,8 +137,8 @@ fn a_member_that_joins_while_leadership_is_being_confirmed_is_asked_too() {
     let mut world = with_a_silent_outsider();
     world.unfence(3);
     world.learn(1);
-    // Broker 3 is not a member yet, and the request that lets it join was sent before this
-    // confirmation.
+    // Broker 3 is not in the ISR yet. The replication request whose response lets it join was sent
+    // before this confirmation began.
     world.step(
         1,
         Input::Confirm {

@@ -181,7 +181,8 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
         .iter()
         .any(|packet| matches!(packet, Packet::Alter(_)));
     assert!(!found);
-    // Broker 3 shows that it has all records below the high watermark, of which there are none.
+    // Broker 3 reports an empty log. The high watermark is 0, so that log technically has all
+    // records below the high watermark.
     let outcomes = vec![ReplicateOutcome::Diverged {
         epoch: LeaderEpoch(0),
         end_offset: 0,

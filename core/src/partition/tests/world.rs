@@ -457,7 +457,8 @@ impl World {
                 },
                 Action::AlterIsr(alter) => self.packets.push(Packet::Alter(alter)),
                 Action::Alarm { id, .. } => self.alarms.push(id),
-                // These brokers predate notices. Log comparison is tested in the simulator.
+                // These simulated brokers report a version that does not support notices, so none
+                // may be sent. Log comparison is tested in the simulator.
                 Action::Notify { .. } => panic!("{action:?}"),
                 Action::RecordsLost { .. } => self.alarms.push(crate::invariants::Invariant::R7),
             }
@@ -712,7 +713,7 @@ impl World {
             .unwrap()
     }
 
-    /// Returns offset and epoch of all batches of partition 0 on a broker's disk.
+    /// Returns the base offset and epoch of each batch of partition 0 on a broker's disk.
     pub(super) fn log(&self, id: u32) -> Vec<(Offset, u32)> {
         let disk = self.nodes[&id].disk.get(&part(0));
         disk.into_iter()
