@@ -15,8 +15,8 @@ use std::sync::Arc;
 pub enum Event {
     /// This broker started an election round.
     ElectionStarted,
-    /// A controller was elected. It is either this broker, which has committed its barrier, or
-    /// another broker that this one now follows.
+    /// A controller was elected. It is either this broker, which has now committed the first image
+    /// of its epoch, or another broker that this one now follows.
     ControllerElected {
         /// The new controller.
         broker: BrokerId,
@@ -95,7 +95,8 @@ pub enum Event {
         joined: Vec<BrokerId>,
         /// The replicas that left the ISR.
         left: Vec<BrokerId>,
-        /// Why the last replica in `left` left, or why replicas joined if none left.
+        /// The cause for the last replica listed in `left`. If `left` is empty, the cause for the
+        /// replicas in `joined`.
         cause: IsrCause,
     },
     /// A partition's replicas changed, or are about to.

@@ -1,4 +1,4 @@
-//! The parts of a topic's creation, change or deletion that [`TopicSettings`] has no fields for.
+//! The options for creating, changing or deleting a topic that are not part of [`TopicSettings`].
 
 use super::change::invalid;
 use super::image::{Image, TopicConfig};
@@ -61,8 +61,9 @@ impl Extras {
         *self == Self::default()
     }
 
-    /// Returns a topic's final configuration, given the request's `fields` and the `config` that
-    /// resulted from them.
+    /// Applies these options and returns the topic's final configuration. `fields` are the
+    /// request's regular settings, and `config` is the configuration with those settings already
+    /// applied.
     pub(super) fn apply(
         &self,
         image: &Image,

@@ -42,8 +42,9 @@ pub(super) fn forget(
             "broker {broker} is still running, and would join again; stop it first"
         )));
     }
-    // Without the entry, the rolled-back volume would get its vote back although it has lost
-    // promises.
+    // Only the broker's entry records that its volume was rolled back. If the entry were removed,
+    // the broker would become a voter again, although its volume has lost the election promises
+    // that it made.
     if entry.rolled_back && founders.contains(&broker) {
         return Err(conflict(format!(
             "broker {broker} is an initial voter whose volume was rolled back; start it once with an empty volume first"

@@ -1,9 +1,10 @@
 //! Recovers a cluster after most voters have lost their volumes. A voter that kept its volume
 //! becomes the only voter.
 //!
-//! This code cannot prove that the other voters' promises are gone. The administrator who requests
-//! the recovery asserts it, and the code checks what it can observe. All other brokers then join
-//! like brokers with new volumes, and founders regain their votes one at a time.
+//! This code cannot prove that the other voters' volumes, and the election promises stored on them,
+//! are really gone. The administrator asserts that by requesting the recovery, and the code checks
+//! only what it can observe. All other brokers then join like brokers with new volumes, and
+//! founders regain their votes one at a time.
 
 use super::image::Image;
 use super::machine::Control;
@@ -19,8 +20,9 @@ use uuid::Uuid;
 const LEAP: u32 = 1 << 20;
 
 impl Control {
-    /// Takes over as the only voter, provided that there is no majority without the `lost` volumes
-    /// and none of them is seen running.
+    /// Makes this broker the only voter and the controller. The request is rejected if a majority
+    /// of the voters remains without the `lost` brokers, or if a `lost` broker is still running on
+    /// its volume.
     pub(super) fn found_anew(&mut self, now: Mono, ticket: Ticket, lost: &BTreeSet<BrokerId>) {
         let accepted = match self.last_of_its_kind(now, lost) {
             Ok(accepted) => accepted,
@@ -38,8 +40,8 @@ impl Control {
         self.hard.epoch = ControllerEpoch(self.hard.epoch.max(self.seen_epoch).0 + u64::from(LEAP));
         self.hard.voted_for = Some(me);
         let image = Arc::new(accepted.with_only_voter(me, self.hard.epoch, LEAP));
-        // Act as if no broker had an image yet, because no operations lead from the old image to
-        // the new one.
+        // Act as if no broker had an image yet, so that the whole image is sent. The new image
+        // cannot be expressed as operations on the old one.
         let nothing = Arc::new(Image {
             at: At::default(),
             ..Image::clone(&image)
@@ -66,8 +68,8 @@ impl Control {
                 self.me
             )
         })?;
-        // The running brokers that use a voter's volume, each with whether that volume is an old
-        // copy, which cannot vote.
+        // Maps each running broker that uses a voter's volume to whether that volume was restored
+        // from an old copy. A broker on such a copy cannot vote.
         let seen = std::iter::once(&self.gossip.own).chain(self.gossip.lively(now, &self.timing));
         let running: BTreeMap<BrokerId, bool> = seen
             .filter(|entry| accepted.is_voter(entry.id, entry.storage_id))

@@ -35,8 +35,8 @@ pub struct GossipEntry {
     /// Whether the broker's volume is below the free-space threshold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The brokers whose votes this broker restores while it is the controller. `None` from
-    /// releases before 0.3.0.
+    /// The founders that this broker is configured with. While it is the controller, it makes these
+    /// brokers voters again if they lose their vote. `None` from releases before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<BrokerId>>,
 }
@@ -62,8 +62,8 @@ const LIVELY_ROUNDS: Mono = 5;
 pub(super) struct Gossip {
     pub(super) own: GossipEntry,
     others: BTreeMap<BrokerId, (GossipEntry, Mono)>,
-    /// The last volume and boot count of each forgotten broker. Peers that do not know yet that it
-    /// was forgotten must not reintroduce it.
+    /// The last volume and boot count of each forgotten broker. They are kept so that gossip from
+    /// peers with outdated metadata does not reintroduce the broker.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
     pub(super) next_round: Mono,
 }

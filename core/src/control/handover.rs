@@ -1,9 +1,9 @@
-//! Planned changes of a partition's leader. The leader first stops accepting publishes and commits
-//! those in flight.
+//! Planned changes of a partition's leader. The leader first pauses: it stops accepting publishes
+//! and commits those in flight.
 //!
-//! A replaced leader cannot tell waiting publishers whether their records were stored. After a
-//! pause, no publishers are waiting. Pauses are not persisted and no safety rule depends on them,
-//! so a lost message only costs time.
+//! Without the pause, a replaced leader could not report to waiting publishers whether their
+//! records were stored. After a pause, no publishers are waiting. Pauses are not persisted and no
+//! safety rule depends on them, so a lost message only costs time.
 
 use super::image::{Image, Op};
 use super::timing::Timing;
@@ -12,8 +12,8 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::wire::internal::Pause;
 use std::collections::BTreeMap;
 
-/// Brokers that support this feature level understand PAUSE. Older ones would drop the messages
-/// that are sent with it.
+/// Brokers that support this feature level understand PAUSE. An older broker would also drop the
+/// other messages that are sent together with a PAUSE.
 const PAUSE_LEVEL: u16 = 8;
 
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
@@ -23,7 +23,7 @@ type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 pub(super) struct Handovers {
     requested: BTreeMap<TopicPartition, Requested>,
     unsent: ByLeader,
-    /// Partitions that keep their leaders, and until when.
+    /// Partitions whose planned leader changes are postponed, and until when.
     postponed: BTreeMap<TopicPartition, Mono>,
 }
 
@@ -125,8 +125,9 @@ impl Handovers {
 
     /// Returns the new requests by leader, and forgets those whose pauses have expired.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
-        // Do not expire and repeat a request that is still needed. Otherwise a change of several
-        // partitions might always be waiting for one of them.
+        // Keep a request that is still needed, instead of letting it expire and sending it again.
+        // Otherwise a change that involves several partitions might never find them all paused at
+        // the same time.
         self.requested
             .retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
         self.postponed.retain(|_, until| now < *until);
@@ -145,7 +146,8 @@ impl Handovers {
     }
 }
 
-/// Returns the partition whose leader epoch `op` ends, with its leader and that epoch.
+/// If `op` ends a partition's current leader epoch, returns the partition, its current leader and
+/// that epoch.
 pub(super) fn replaced_leader(
     image: &Image,
     op: &Op,

@@ -102,8 +102,8 @@ pub struct Image {
     /// [`crate::access::accounts::AccountKeys`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account_keys: Option<Arc<serde_json::Value>>,
-    /// Whether clients must authenticate. It applies on brokers that are configured to follow the
-    /// setting that the cluster was created with.
+    /// Whether the cluster was created to require client authentication. This setting applies only
+    /// on brokers that are configured to follow the cluster's setting.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub identity: bool,
     /// When a scheduled backup last succeeded, in milliseconds since 1970.
@@ -273,7 +273,8 @@ impl Image {
             ..self.clone()
         };
         if let Some(entry) = next.brokers.get_mut(&voter.id) {
-            // The promises that this volume lost belong to epochs that are now skipped.
+            // Let this broker vote again even if its volume was rolled back. The election promises
+            // that the volume lost were for epochs that are now skipped.
             entry.rolled_back = false;
         }
         for (partition, _, _) in self.partitions() {
@@ -429,12 +430,13 @@ impl Image {
                 .any(|(_, _, entry)| entry.replicas.contains(&id))
     }
 
-    /// Returns whether the promises of a broker with that volume count.
+    /// Returns whether the broker `id` is a voter when it runs on the volume `storage_id`. A broker
+    /// does not vote with a replaced or rolled-back volume.
     pub fn is_voter(&self, id: BrokerId, storage_id: StorageId) -> bool {
         self.voters.get(&id) == Some(&storage_id) && !self.is_rolled_back(id, storage_id)
     }
 
-    /// Returns whether a broker is registered with a volume that does not vote.
+    /// Returns whether a broker is registered but is not a voter with its current volume.
     pub fn lacks_vote(&self, id: BrokerId) -> bool {
         self.brokers
             .get(&id)
@@ -448,8 +450,8 @@ impl Image {
             .is_some_and(|entry| entry.storage_id == storage_id && entry.rolled_back)
     }
 
-    /// Returns a broker's newest known start on that volume, or `None` if the broker is not
-    /// registered with that volume.
+    /// Returns the boot count and run id of the process that last registered with the broker's
+    /// volume. Returns `None` if the broker is not registered with that volume.
     pub fn start_of(&self, broker: Voter) -> Option<Start> {
         let entry = self
             .brokers

@@ -1,9 +1,10 @@
 //! A topic's settings under Kafka's names.
 //!
-//! Seven of them are views of fields of [`TopicConfig`], and only the fields have an effect. Such a
-//! setting is also stored in [`TopicConfig::kafka_settings`] if its value could not be
-//! reconstructed from the fields alone. Examples are `retention.ms=-1`, and a retention that
-//! `cleanup.policy=compact` suspends. All other settings exist only in that map.
+//! Seven of these settings correspond to fields of [`TopicConfig`], and are called views of those
+//! fields. Only the fields have an effect. A view is also stored in [`TopicConfig::kafka_settings`]
+//! if its value could not be reconstructed from the fields alone. Examples are `retention.ms=-1`,
+//! and a retention limit that has no effect because of `cleanup.policy=compact`. All other settings
+//! exist only in that map.
 
 mod definitions;
 
@@ -66,7 +67,7 @@ pub struct Setting {
     pub definition: &'static Definition,
     /// The value, if the topic sets it.
     pub set: Option<String>,
-    /// The value that applies otherwise.
+    /// The value that applies if the topic does not set one.
     pub default: String,
 }
 
@@ -84,7 +85,7 @@ pub fn describe(config: &TopicConfig) -> Vec<Setting> {
     settings.collect()
 }
 
-/// Returns the settings that a topic sets.
+/// Returns the Kafka settings that a topic sets explicitly.
 fn explicit(config: &TopicConfig) -> Values {
     let mut values = of_fields(config);
     values.extend(config.kafka_settings.clone());
@@ -131,9 +132,10 @@ fn number(values: &Values, name: &str) -> Option<i64> {
     values.get(name)?.parse().ok()
 }
 
-/// Returns the settings of a topic that sets exactly these values.
+/// Returns a copy of `config` in which exactly these Kafka settings are set.
 fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
-    // Kafka allows 0 where the fields start at 1, and a negative number means no limit.
+    // Kafka allows 0, but the fields require at least 1, so 0 becomes 1. A negative number means no
+    // limit.
     let limit = |name| {
         u64::try_from(number(&values, name)?)
             .ok()
@@ -162,8 +164,8 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     next
 }
 
-/// Returns the `max_record_bytes` that a `max.message.bytes` stands for. Kafka's default must not
-/// raise the limit.
+/// Converts a `max.message.bytes` value to `max_record_bytes`. Kafka's default is slightly above
+/// `RECORD_BYTES_MAX`, but setting it must not raise the limit.
 fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
     let is_raised =
         message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
@@ -256,18 +258,21 @@ fn check_supported(values: &Values) -> Result<(), String> {
     }
 }
 
-/// Returns a setting whose edited value contradicts the value that the same request gave to its
-/// field.
+/// Returns the name of a Kafka setting that contradicts the corresponding field in the same
+/// request. `asked` is the configuration according to the request's fields, and `edited` is the
+/// configuration after its Kafka settings were applied.
 pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
     let (found, wanted) = (of_fields(edited), of_fields(asked));
-    // A minimum above the replication factor cannot be represented in the field.
+    // A `min.insync.replicas` above the replication factor is capped in the `min_isr` field, so
+    // that difference is not a contradiction.
     let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
     VIEWS
         .into_iter()
         .find(|name| found.get(*name) != wanted.get(*name) && !is_capped(name))
 }
 
-/// Removes stored views that contradict their fields, after the fields were changed directly.
+/// Removes the entries of `kafka_settings` that contradict their corresponding fields. Call it
+/// after changing the fields directly.
 pub(super) fn drop_outdated(config: &mut TopicConfig) {
     for name in VIEWS {
         if !config.kafka_settings.contains_key(name) {
@@ -286,8 +291,8 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
     }
 }
 
-/// Removes the stored views, and returns whether brokers below [`super::EXTRAS_LEVEL`] can store
-/// the rest.
+/// Removes the entries of `kafka_settings` that correspond to fields. Returns whether the remaining
+/// configuration can be stored at a feature level below [`super::EXTRAS_LEVEL`].
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
     config
         .kafka_settings
@@ -310,8 +315,8 @@ impl TopicConfig {
             .is_some_and(|kind| kind == "LogAppendTime")
     }
 
-    /// Returns the timestamps that a Kafka producer's records may have, if the topic limits them.
-    /// `now_ms` is called only then.
+    /// Returns the range of timestamps that a Kafka producer's records may have, if the topic
+    /// limits it. `now_ms` is called only if there is a limit.
     pub fn allowed_timestamps(&self, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
         let limit = |name| number(&self.kafka_settings, name).filter(|limit| *limit < i64::MAX);
         let (before, after) = (

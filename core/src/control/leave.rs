@@ -1,9 +1,9 @@
 //! Decides whether the cluster can safely continue without a broker that is about to be stopped,
 //! and which brokers are missing.
 //!
-//! Brokers that are about to be stopped announce it to each other. The result is only advice for
-//! the caller that stops the process. It changes no image, and a broker that is stopped anyway
-//! hands over as usual.
+//! Brokers that are about to be stopped announce that to each other. The result is only advice for
+//! the caller that stops the process, and does not change the image. A broker that is stopped
+//! against the advice hands over its leaderships as usual.
 
 use super::Risks;
 use super::image::{Image, PartitionEntry, TopicEntry};
@@ -13,8 +13,9 @@ use crate::limits::GROUPS_TOPIC;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long to wait for a cluster without a majority, in milliseconds. Restarting voters return
-/// sooner, and other voters may never return.
+/// How long a broker delays its stop if the voters have no majority even with this broker, in
+/// milliseconds. Voters that are only restarting return within this time. Other voters may never
+/// return.
 const MAJORITY_WITHIN: Mono = 60_000;
 
 /// What a broker is about to do.
@@ -144,8 +145,9 @@ impl Leaving<'_> {
         self.others.get(&id).copied().unwrap_or(Intent::Silent)
     }
 
-    /// Returns whether another broker will keep running. If several are to be stopped, the highest
-    /// id stops first, as in a rolling update, unless another one is already stopping.
+    /// Returns whether the broker `id` will keep running while this broker stops. If several
+    /// brokers are waiting to be stopped, the one with the highest id goes first, as in a rolling
+    /// update. A broker that is already stopping goes first regardless of its id.
     fn stays(&self, image: &Image, id: BrokerId) -> bool {
         let stays = match self.standing(id) {
             Intent::Stays => true,
@@ -214,7 +216,8 @@ impl Leaving<'_> {
         if !entry.isr.contains(&self.me) || left >= entry.floor(&topic.config) as usize {
             return None;
         }
-        // On a full disk, only `__groups` catches up.
+        // Do not wait for a replica on a full disk, because it cannot catch up. Replicas of
+        // `__groups` are the exception.
         let stuck = |id: &BrokerId| {
             self.risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC
         };

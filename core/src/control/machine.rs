@@ -161,8 +161,8 @@ impl Control {
         if self.registered_as.is_none() {
             self.unregistered_at = now;
         }
-        // Handle a stall first. Inputs that queued up during it must not be judged against sessions
-        // that no broker could renew.
+        // If this process was stalled, extend the timers before handling the input. Otherwise
+        // sessions that no broker could renew during the stall would be treated as expired.
         if now > self.due + self.timing.late {
             self.resumed_late(now);
         }
@@ -285,8 +285,8 @@ impl Control {
         &self.hard
     }
 
-    /// Returns whether this program supports the image's feature level. Otherwise it would drop the
-    /// fields that it does not know.
+    /// Returns whether this program supports the image's feature level. A program that does not
+    /// must not use the image, because it would drop the fields that it does not know.
     pub(super) fn reads(&self, image: &Image) -> bool {
         let (oldest, newest) = self.config.versions;
         (oldest..=newest).contains(&image.feature_level)
@@ -352,8 +352,8 @@ impl Control {
                 .registered_as
                 .is_some_and(|before| entry.broker_epoch > before)
             {
-                // Only a live process can be registered, so this process has definitely been
-                // replaced.
+                // A newer process has registered with this broker's id. Only a running process can
+                // register, so this process has definitely been replaced.
                 self.halt(format!(
                     "another process was registered as broker {}",
                     self.me
@@ -433,8 +433,8 @@ impl Control {
         }
         if now >= self.next_announce {
             self.next_announce = now + self.jitter(self.timing.announce, self.timing.announce);
-            // A member of a known cluster is found by its controller's heartbeats. Other brokers
-            // have to announce themselves to their peers.
+            // A broker that the controller knows receives its heartbeats. A broker that receives
+            // none has to announce itself to its peers.
             if !self.is_registered() && !self.hears_controller(now) && !self.may_found() {
                 for peer in self.some_peers(ANNOUNCE_PEERS) {
                     self.send(peer, Message::Register(self.registration()));

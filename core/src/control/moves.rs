@@ -57,11 +57,14 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
 
 /// Returns the operations that finish moves whose added replicas are in sync.
 ///
-/// One commit drops the removed replicas. If the leader is among them, the same commit replaces it
-/// in the next leader epoch. That is safe even if the old leader has not learned of the change. It
-/// waits for every replica that it knows to be in sync or has asked to add, so the remaining
-/// members hold everything that it can still commit. Enough remaining members must be alive, so
-/// that a move does not stop a working partition.
+/// One commit drops the removed replicas. If the leader is one of them, the same commit elects a
+/// new leader in the next leader epoch. This is safe even if the old leader has not learned of the
+/// change. Before the old leader commits a record, it waits for every replica that it knows to be
+/// in sync or has requested to add to the ISR. So the remaining ISR members hold every record that
+/// it can still commit.
+///
+/// A move finishes only if enough of the remaining members are alive, so that it does not make a
+/// working partition unavailable.
 pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let moving = image
         .partitions()
@@ -119,7 +122,8 @@ fn finished(
             })?;
         lead(&mut next, Some(successor));
     } else if image.balancing.is_used() && !entry.removing.is_empty() && entry.leader.is_some() {
-        // The removed replicas discard their records only in a later leader epoch.
+        // Start a new leader epoch, because the removed replicas do not discard their records until
+        // the epoch has advanced.
         let first = candidate(image, &next, avoid, rules).filter(|_| !entry.placement.is_pinned());
         lead(&mut next, first.or(entry.leader));
     }
@@ -206,10 +210,12 @@ pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Re
     })
 }
 
-/// Returns the entry with its original replicas as the target. Their order may differ, because the
-/// leader stays first. Added replicas that are already in sync are dropped as in any move, once the
-/// other replicas suffice. Added replicas that the replication factor requires are kept, because
-/// they came from raising that factor and not from a move.
+/// Returns the entry with its move cancelled, so that the original replicas are the target again.
+/// Their order may differ, because the current leader is put first.
+///
+/// Added replicas that are already in sync are dropped as in any move, once enough other replicas
+/// are in sync. Added replicas that are needed to reach the replication factor are kept, because
+/// they were added when that factor was raised, not by a move.
 pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> PartitionEntry {
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
@@ -235,9 +241,10 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
     retarget(entry, &before)
 }
 
-/// Returns the operations that adjust every partition to a new replication factor. If a partition
-/// has fewer in-sync replicas than a raised `min_isr`, the previous value applies until it has
-/// enough. A topic therefore keeps accepting writes while it gains replicas.
+/// Returns the operations that adjust every partition to a new replication factor. If `min_isr` is
+/// raised above a partition's current number of in-sync replicas, the previous `min_isr` applies to
+/// that partition until enough replicas are in sync. A topic therefore keeps accepting writes while
+/// it gains replicas.
 pub(super) fn resize(
     image: &Image,
     id: TopicId,

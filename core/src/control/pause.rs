@@ -8,7 +8,7 @@ use crate::Mono;
 use crate::wire::internal::{Message, Pause};
 
 impl Control {
-    /// Sends the pause requests from the last review.
+    /// Sends the pause requests that the controller's last step created.
     pub(super) fn request_pauses(&mut self, now: Mono) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;

@@ -42,8 +42,8 @@ impl Load {
             .filter(|(id, entry)| !entry.draining && !carried.contains_key(id));
         let away: Vec<_> = away.map(|(id, _)| *id).collect();
         let zone = |id: &BrokerId| Some((*id, image.brokers.get(id)?.zone.clone()?));
-        // Ignore zones unless every broker has one. A broker without a zone would share a zone with
-        // no other, and get a replica of every partition.
+        // Ignore zones unless every broker has one. A broker without a zone would count as being
+        // alone in its zone, and would therefore get a replica of every partition.
         let zones = carried
             .keys()
             .chain(&away)
@@ -65,10 +65,10 @@ impl Load {
         Err(Refusal::TooFewBrokers { wanted, alive })
     }
 
-    /// Checks that a new partition can have all its replicas and can accept records immediately. A
-    /// broker that is away counts too, because a restarting broker must neither block topic
-    /// creation nor leave a topic permanently short of a replica. KRaft places replicas in the same
-    /// way.
+    /// Checks that a new partition can have all its replicas and can accept records immediately.
+    /// Brokers in `away` count toward the replication factor, because a restarting broker must
+    /// neither block topic creation nor leave a topic permanently short of a replica. KRaft places
+    /// replicas in the same way.
     pub(super) fn enough_for_new(&self, config: &TopicConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
         if self.carried.len() + self.away.len() >= size(config.replication_factor) {
@@ -77,9 +77,9 @@ impl Load {
         self.enough(config.replication_factor)
     }
 
-    /// Returns the live broker for a partition's next replica. It picks the brokers whose zone has
-    /// the fewest of the `holders`, and among those the least loaded. Ties rotate with the
-    /// partition index.
+    /// Chooses the live broker for a partition's next replica. `holders` are the brokers that
+    /// already have a replica. Prefers the zones with the fewest `holders`, and within those zones
+    /// the least loaded broker. Ties are broken by rotating with the partition index.
     pub(super) fn next(&self, index: u32, holders: &[BrokerId]) -> Option<BrokerId> {
         let live: Vec<_> = self.carried.keys().copied().collect();
         self.best(index, &live, holders)
@@ -243,8 +243,8 @@ pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
         return Vec::new();
     }
     let groups = internal_topic(image, (GROUPS_TOPIC, GROUP_PARTITIONS), target);
-    // The delay topic needs the feature level, because an older broker that led it would publish
-    // nothing.
+    // Create the delay topic only from `QUEUES_LEVEL` on. An older broker that became its leader
+    // would never publish the delayed records.
     if !groups.is_empty() || image.feature_level < QUEUES_LEVEL {
         return groups;
     }
@@ -293,7 +293,8 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
             next,
         ));
     }
-    // Raise `min_isr` last, once that would not stop a working partition.
+    // Raise `min_isr` last, once every partition has enough in-sync replicas to keep accepting
+    // writes.
     let fewest = topic
         .partitions
         .iter()

@@ -3,8 +3,8 @@
 //!
 //! Every function returns operations and changes nothing itself. Registration follows KIP-903:
 //! wiped replicas leave their ISRs. The ISR floor (its minimum size) is a simplified form of
-//! KIP-966. If removing a dead member would leave fewer than `min_isr` complete replicas on record,
-//! the member stays in the ISR and blocks commits.
+//! KIP-966. If removing a dead member would shrink the ISR below `min_isr`, the member stays in the
+//! ISR and blocks commits.
 
 use super::change::{Change, candidate, changed, lead, size};
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
@@ -124,9 +124,9 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
 /// Returns the operations that fence brokers that have timed out or are stopping, and move all
 /// their leaderships in one commit.
 ///
-/// Members leave an ISR only down to its minimum size, and only while a live member remains to
-/// lead. An ISR of only dead members is kept whole, since each of them holds every committed
-/// record.
+/// A fenced broker is removed from an ISR only if the ISR stays at or above its minimum size, and a
+/// live member remains to lead. If all members of an ISR are dead, they all stay in it, because
+/// each of them holds every committed record.
 pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let mut ops = Vec::new();
     for id in gone {
@@ -193,12 +193,14 @@ pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -
     known.storage_id == registration.storage_id && registration.start().follows(known.start())
 }
 
-/// Returns the operations that register a process. It is fenced until it has applied the image that
-/// registers it.
+/// Returns the operations that register a process. The broker is fenced until it has applied the
+/// image that registers it.
 ///
-/// On the known volume, the broker stays in its ISRs, but never resumes a leader epoch that it held
-/// (R4). On a different or rolled-back volume its data is gone, so it leaves every ISR, even below
-/// the minimum size (R1). A rolled-back volume has also lost promises, and never votes again.
+/// If the broker runs on the same volume as before, it stays in its ISRs, but never resumes a
+/// leader epoch that it held (R4). If the volume is different or was rolled back, the broker's data
+/// is gone, so it leaves every ISR, even if that shrinks the ISR below its minimum size (R1). A
+/// rolled-back volume may also have lost election promises, so the broker never votes with it
+/// again.
 pub(crate) fn register(
     image: &Image,
     registration: &Registration,
@@ -289,7 +291,8 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let wanted: BTreeSet<_> = request.isr.iter().map(|(id, _)| *id).collect();
     let fit = request.isr.iter().all(|(id, epoch)| {
         let member = entry.isr.contains(id);
-        // A dead member that the floor keeps in the ISR must not keep live ones from joining.
+        // Only new members must be alive. A dead member that stays in the ISR because of its
+        // minimum size must not prevent live replicas from joining.
         entry.replicas.contains(id) && known(*id, *epoch) && (member || image.is_alive(*id))
     });
     let shrinks = entry.isr.iter().any(|id| !wanted.contains(id));
@@ -307,9 +310,10 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .filter(|id| wanted.contains(id))
         .copied()
         .collect();
-    // A member that was fenced while this request was in flight stayed only because of the minimum
-    // ISR size. Drop it now, because an idle leader would never ask to, and could not prove its
-    // leadership.
+    // Drop dead members if the ISR is now large enough without them. A member that was fenced while
+    // this request was in flight stayed only because of the minimum ISR size. An idle leader would
+    // never request its removal, and could not confirm its leadership while that member is in the
+    // ISR.
     for dead in entry
         .isr
         .iter()
@@ -340,7 +344,8 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
 
 /// Returns the automatic changes: leaders for leaderless partitions, and the internal topics.
 /// Internal topics are created only once the cluster has `settled`, so that they use all brokers
-/// after a cold start. Partitions that are `awaiting` another replica get no leader.
+/// after a cold start. Partitions in `awaiting` get no leader, because they are waiting for another
+/// in-sync replica to return.
 pub(crate) fn reconcile(
     image: &Image,
     avoid: &BTreeSet<BrokerId>,

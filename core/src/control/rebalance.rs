@@ -31,8 +31,8 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of partitions that are copied concurrently, including moves outside the
 /// rebalance. Each move copies a whole log.
 pub const MOVES_MAX: usize = 8;
-/// The maximum number of partitions that one commit changes. Most need no copy, only a different
-/// preferred leader.
+/// The maximum number of partitions that one commit changes. It exceeds `MOVES_MAX` because most
+/// changes only select a different preferred leader and copy no data.
 const CHANGES_MAX: usize = 100;
 /// The maximum number of plans in one rebalance. Later plans compensate for topics that were
 /// created or deleted meanwhile.
@@ -167,7 +167,8 @@ pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     if members == balancing.members {
         return Vec::new();
     }
-    // The founders of a new cluster have nothing to balance.
+    // In a new cluster, only record the founders as the initial members. There is nothing to
+    // rebalance yet.
     if balancing.automatic && balancing.members.is_empty() {
         if image
             .voters

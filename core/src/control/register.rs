@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Control {
-    /// Creates a cluster, after all founders have promised and all had empty volumes.
+    /// Creates a cluster. Called once all founders have granted this broker's claim and reported
+    /// empty volumes.
     pub(super) fn found(&mut self, now: Mono, voters: BTreeMap<BrokerId, StorageId>) {
         let cluster_id = ClusterId(self.unique());
         let image = Image::genesis(cluster_id, self.hard.epoch, voters.clone());
@@ -295,8 +296,8 @@ impl Control {
         }
     }
 
-    /// Announces the new image to all brokers. Brokers that did not accept the image themselves
-    /// also receive the change.
+    /// Announces the new image to all brokers. Brokers that have not accepted the proposal do not
+    /// have the image, so the change is sent to them too.
     fn announce_commit(
         &mut self,
         now: Mono,
@@ -471,8 +472,8 @@ impl Control {
         if at.epoch != epoch && !self.config.rules.without(Weakening::NoBarrier) {
             return;
         }
-        // The sender is the controller of this epoch. Any candidacy in this epoch ends, and the
-        // promise is bound to the sender.
+        // The sender is the controller of this epoch. So this broker ends its own candidacy in this
+        // epoch, if any, and promises the epoch to the sender.
         let claiming = matches!(self.election.role, Role::Claiming(_)) && epoch == self.hard.epoch;
         let mut news = false;
         if !(claiming

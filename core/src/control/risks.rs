@@ -1,8 +1,8 @@
-//! Risks to a cluster that its partitions do not show: missing votes, full disks, and voters that
-//! share a node.
+//! Risks to a cluster that the state of its partitions does not show: missing votes, full disks,
+//! and voters that share a node.
 //!
-//! They come partly from gossip, so they affect only health, readiness and the advice for stopping
-//! a broker, and change no image.
+//! This information comes partly from gossip, so it never causes a change to the image. It affects
+//! only health reports, readiness, and the advice on stopping a broker.
 
 use super::gossip::GossipEntry;
 use super::image::Image;
@@ -28,7 +28,8 @@ impl Risks {
                 continue;
             }
             risks.without_vote.insert(*id);
-            // These are the conditions of `voters::restore` that will not be met by waiting alone.
+            // Check the conditions under which `voters::restore` restores a vote, except those that
+            // only require time to pass.
             let restorable = founders.contains(id) && image.is_active(*id) && !entry.rolled_back;
             if restorable && image.voters.keys().all(|voter| image.is_alive(*voter)) {
                 risks.regaining_vote.insert(*id);
@@ -119,8 +120,9 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker is about to vote again. The wait outlasts an election, but not
-    /// the loss of the majority.
+    /// Returns whether this broker is waiting for its vote to be restored. It keeps waiting during
+    /// a controller election, but stops if there is no controller for longer, as happens when the
+    /// majority is lost.
     pub(super) fn awaits_vote(&self, now: Mono, risks: &Risks) -> bool {
         let controlled = matches!(self.election.role, Role::Leading(_))
             || now < self.election.lease + self.timing.settle;

@@ -1,8 +1,9 @@
 //! Sessions, which track the processes that belong to the cluster and which of them are alive.
 //!
-//! HEARTBEAT and its acknowledgment renew both the controller's lease and the broker's session. The
-//! echoed sequence number is the controller's own clock, so a late acknowledgment proves liveness
-//! only as of the time when its heartbeat was sent.
+//! HEARTBEAT and its acknowledgment renew both the controller's lease and the broker's session. A
+//! heartbeat's sequence number is the controller's time when it was sent, and the acknowledgment
+//! echoes that number. A late acknowledgment therefore proves only that the broker was alive at
+//! that time.
 
 use super::image::BrokerState;
 use super::machine::{Control, Stop};
@@ -250,8 +251,9 @@ impl Control {
         if leading.current.registered(from, *run_id).is_some() {
             if asked >= session.last_ack {
                 session.last_ack = asked;
-                // A refused connection outweighs the response to a heartbeat that was sent before
-                // the refusal.
+                // Clear a recorded connection refusal only if this heartbeat was sent after it. A
+                // response to an earlier heartbeat does not prove that the process is still
+                // running.
                 if session.first_refusal.is_none_or(|at| asked >= at) {
                     session.first_refusal = None;
                     session.gone = false;
@@ -262,8 +264,9 @@ impl Control {
                 session.can_lead = *can_lead;
             }
         } else if asked > session.admitted {
-            // Responses to earlier heartbeats are late messages from a previous process, which must
-            // not displace its successor.
+            // Only heartbeats sent after the last registration get here. A response to an earlier
+            // heartbeat is a late message from the previous process, and must not displace the
+            // current one.
             let since = session
                 .newcomer
                 .filter(|(run, _, _)| run == run_id)

@@ -24,7 +24,7 @@ pub(super) enum Role {
     Yielding { to: BrokerId, until: Mono },
     /// Has sent CLAIM, and collects promises.
     Claiming(Claim),
-    /// Is the controller, or will be once its barrier is committed.
+    /// Is the controller, or will be once its barrier (the first image of its epoch) is committed.
     Leading(Box<Leading>),
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Answer {
     pub(super) genesis: Option<Vec<BrokerId>>,
 }
 
-/// What an empty founder has learned about the brokers that are not founders.
+/// What a founder with an empty volume has learned about the brokers that are not founders.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
     pub(super) responses: BTreeMap<BrokerId, Membership>,
@@ -56,8 +56,9 @@ pub(super) struct Bootstrap {
     pub(super) awaits_discovery: bool,
     /// When discovery first responded.
     pub(super) discovered_at: Option<Mono>,
-    /// How long a sole founder waits after that. A restarted discovery service knows no broker
-    /// until each has registered again.
+    /// How long a sole founder waits after discovery has first responded. It must wait because a
+    /// restarted discovery service does not know the other brokers until they have registered
+    /// again.
     pub(super) delay: Mono,
 }
 
@@ -81,8 +82,8 @@ pub(super) struct Claim {
     /// The position of each granting voter's accepted image.
     pub(super) accepted: BTreeMap<BrokerId, At>,
     pub(super) best: Option<Arc<Image>>,
-    /// The newest image that a voter has reported. Until `resend`, a majority that lacks this image
-    /// is not enough.
+    /// The position of the newest image that any voter has reported. Until the time `resend`, the
+    /// candidate does not win with a majority in which no voter has this image.
     pub(super) awaited: At,
 }
 
@@ -144,7 +145,7 @@ impl Election {
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) epoch: ControllerEpoch,
-    /// The barrier is committed.
+    /// Whether the barrier, which is the first image of this epoch, is committed.
     pub(super) ready: bool,
     /// The newest committed image of this epoch, or the adopted image until the barrier is
     /// committed.
@@ -159,24 +160,25 @@ pub(super) struct Leading {
     pub(super) alters: BTreeMap<TopicPartition, AlterIsr>,
     /// Refusals of elected replicas to lead.
     pub(super) declines: BTreeMap<TopicPartition, Decline>,
-    /// Partitions that stay without a leader while only these in-sync replicas are alive.
+    /// Partitions that have too few live in-sync replicas to compare their logs, each with those
+    /// replicas. A partition stays without a leader until that list changes.
     pub(super) awaiting: BTreeMap<TopicPartition, Vec<BrokerId>>,
     pub(super) sessions: BTreeMap<BrokerId, Session>,
     pub(super) next_heartbeat: Mono,
     /// No HANDOVER is sent before this time.
     pub(super) next_handover: Mono,
-    /// Whether a review is due, because the image has changed or time has passed since the last
-    /// one.
+    /// Whether the controller must review its sessions and partitions again, because the image has
+    /// changed or time has passed since the last review.
     pub(super) review: bool,
-    /// The inputs with which the partitions were last scanned and needed no change: the image, the
-    /// brokers to avoid, the lost ones, and whether the cluster had settled.
+    /// The inputs of the last partition scan that found nothing to change: the image's position,
+    /// the brokers to avoid, the lost brokers, and whether the cluster had settled.
     pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,
     /// When this broker started leading in this epoch.
     pub(super) since: Mono,
-    /// When tombstones are checked next. `obeyed` is the version that every broker had applied at
-    /// the last check.
+    /// `next_forget` is the time of the next check for tombstones to drop. `obeyed` is the version
+    /// that every broker had applied at the last check.
     pub(super) next_forget: Mono,
     pub(super) obeyed: Option<u64>,
     pub(super) history: VecDeque<PastChange>,
@@ -245,7 +247,7 @@ impl Leading {
 pub(super) struct Session {
     /// When the registered process was last known to be alive.
     pub(super) last_ack: Mono,
-    /// When the voter was last known to be alive, as any process.
+    /// When any process of this broker, registered or not, was last known to be alive.
     pub(super) heard: Option<Mono>,
     /// A responding process other than the registered one: its run id, and the times of its first
     /// and latest responses.

@@ -11,7 +11,7 @@ pub struct Status {
     pub controller: Option<BrokerId>,
     /// Highest epoch seen. A controller reports its own.
     pub epoch: ControllerEpoch,
-    /// Whether this broker is controller with a committed barrier.
+    /// Whether this broker is the controller and has committed the first image of its epoch.
     pub leading: bool,
     /// Whether this broker is running an election.
     pub electing: bool,
@@ -19,7 +19,8 @@ pub struct Status {
     pub registered: bool,
     /// The position of the applied image.
     pub applied: At,
-    /// Whether this broker's vote is being restored, which readiness waits for.
+    /// Whether this broker's vote is being restored. The broker reports itself as not ready
+    /// meanwhile.
     pub awaits_vote: bool,
     /// The current risks to the cluster.
     pub risks: Risks,
@@ -30,9 +31,10 @@ pub struct Status {
 /// Counts since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
-    /// Probes started.
+    /// The number of election rounds (probes) that this broker started.
     pub elections_started: u64,
-    /// Barriers committed.
+    /// The number of elections that this broker won. An election counts once the first image of the
+    /// new epoch is committed.
     pub elections_won: u64,
     /// ELECTION, OK, CLAIM, GRANT and COORDINATOR messages sent.
     pub election_messages_sent: u64,
@@ -46,8 +48,8 @@ pub struct Counters {
     pub controller_changes: u64,
     /// Brokers that this broker fenced as controller because they timed out.
     pub failures_detected: u64,
-    /// The duration of the last election that this broker won, from the first probe to the
-    /// committed barrier, in milliseconds.
+    /// The duration of the last election that this broker won, in milliseconds. It is measured from
+    /// the first probe to the commit of the new epoch's first image.
     pub last_election_ms: u64,
     /// Images that this broker committed as controller.
     pub images_committed: u64,

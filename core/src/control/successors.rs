@@ -1,5 +1,5 @@
-//! Replacing leaders that are alive: those that may have lost records (R7), and those that others
-//! would outperform (V2).
+//! Replaces partition leaders that are still alive: leaders that may have lost records (R7), and
+//! leaders whose broker is less healthy than another replica's (V2).
 
 use super::change::{changed, lead};
 use super::draft::Draft;
@@ -26,8 +26,8 @@ impl Control {
         }
     }
 
-    /// Gives declined partitions to the replicas with the most complete logs, or leaves them
-    /// without a leader.
+    /// Handles partitions whose elected leader has declined to lead. Each gets the replica with the
+    /// most complete log as its leader, or is left without a leader.
     pub(super) fn replace_declined(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -79,8 +79,8 @@ pub(super) fn too_few_to_compare(
         .then_some(alive)
 }
 
-/// Returns the operations that give each partition to an in-sync replica with a smaller handicap
-/// than its leader's.
+/// Returns the operations that move leadership from brokers with a handicap (as assessed by the
+/// health monitor) to in-sync replicas with a smaller handicap.
 pub(super) fn relieve(image: &Image, health: &Assessment, avoid: &BTreeSet<BrokerId>) -> Vec<Op> {
     let relieved = image.partitions().filter_map(|(partition, _, entry)| {
         let leader = entry.leader.filter(|id| health.is_handicapped(*id))?;

@@ -14,7 +14,8 @@ const TENANTS_MAX: usize = 1_000;
 const TENANTS_BYTES_MAX: usize = 2 << 20;
 /// The maximum length of a tenant's name, which is the same as for a Kubernetes namespace.
 const NAME_BYTES_MAX: usize = 63;
-/// The maximum length of a prefix. It leaves about half of a topic's name to the team.
+/// The maximum length of a prefix. It leaves about half of the maximum topic name length for the
+/// rest of the name.
 const PREFIX_BYTES_MAX: usize = 128;
 /// The maximum length of `owner`.
 const OWNER_BYTES_MAX: usize = 512;
@@ -56,7 +57,8 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
 /// Validates a tenant on its own, without regard to other tenants or topics. Returns an error
 /// message if it is invalid.
 fn fault(name: &str, tenant: &Tenant) -> Option<String> {
-    // The first character rules out internal topics, and the path segments `.` and `..`.
+    // Requiring a letter or digit as the first character excludes the names of internal topics, and
+    // the path segments `.` and `..`.
     let is_plain = |text: &str, bytes_max| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         text.starts_with(|first: char| first.is_ascii_alphanumeric())

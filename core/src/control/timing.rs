@@ -8,7 +8,7 @@ use crate::Mono;
 pub(crate) struct Timing {
     /// The interval between HEARTBEATs to the same broker.
     pub(crate) heartbeat: Mono,
-    /// The election timeout of the highest voter. It spans at least four heartbeats.
+    /// The election timeout of the voter with the highest id. It spans at least four heartbeats.
     pub(crate) elect: Mono,
     /// Added to the election timeout for each voter with a higher id, so that there is normally one
     /// candidate.
@@ -63,8 +63,8 @@ pub(crate) struct Timing {
     /// The interval between two groups of partitions whose leadership returns to the preferred
     /// replica.
     pub(crate) balance: Mono,
-    /// How long leadership is not returned after an attempt to return it, or after an administrator
-    /// moved it.
+    /// How long a partition is exempt from returning to its preferred leader. The period starts
+    /// with an attempt to return it, or when an administrator chooses its leader.
     pub(crate) hold: Mono,
     /// How long a paused leader waits for its publishes in flight.
     pub(crate) pause_idle: Mono,
@@ -81,8 +81,8 @@ pub(crate) struct Timing {
     pub(crate) settle: Mono,
     /// After a start, how long an election waits for the remaining voters once it has a majority.
     pub(crate) all_voters: Mono,
-    /// How long a replica that leads because its log is the most complete keeps the role, so that
-    /// others can copy from it.
+    /// How long a replica stays leader if it was elected because its log is the most complete, so
+    /// that the other replicas can copy from it.
     pub(crate) complete: Mono,
 }
 

@@ -1,9 +1,10 @@
 //! Drops the tombstones of deleted topics once no broker has any of their data.
 //!
 //! Only a tombstone authorizes deleting a topic's data (T1), so the tombstone must outlive the
-//! data. When a broker applies a tombstone, it records on disk that the data must be deleted. A
-//! broker that crashes at that moment returns with a new registration. So a broker no longer needs
-//! a tombstone if it has applied it and is still the same process a while later.
+//! data. When a broker applies a tombstone, it records on disk that the data must be deleted. If it
+//! crashes before that write completes, it has to register again after its restart. So a broker no
+//! longer needs a tombstone if it has applied the tombstone and has not registered again by the
+//! next check.
 
 use super::image::{BrokerState, Image};
 use super::machine::Control;

@@ -50,8 +50,8 @@ pub(super) fn create(
     } = new;
     not_internal(name)?;
     if let Some((topic, entry)) = image.topic_by_name(name) {
-        // A repeated proposal finds the topic that it created, and succeeds even if the topic has
-        // changed since.
+        // If the topic has the requested id, this is a retry of the request that created it. The
+        // retry succeeds even if the topic has changed since.
         return if topic == id {
             Ok(Change { topic, ops: vec![] })
         } else {
@@ -107,7 +107,8 @@ pub(super) fn create(
     })
 }
 
-/// Returns the default replication factor, once all brokers of a new cluster have joined.
+/// Returns the default replication factor. Fails until all founders of a new cluster have
+/// registered.
 fn usual_copies(image: &Image) -> Result<u32, Refusal> {
     if let Some(founder) = image
         .voters
@@ -251,8 +252,8 @@ pub(super) fn alter(
     Ok(Change { topic, ops })
 }
 
-/// Rejects a change that would make the metadata too large for all brokers to exchange and write
-/// with each change.
+/// Rejects a change that would make the metadata too large. The size is limited because all brokers
+/// exchange and write the metadata with each change.
 fn check_room(image: &Image, before: usize, after: usize) -> Result<(), Refusal> {
     let total = image.bytes() + after.saturating_sub(before);
     if after <= before || total <= METADATA_BYTES_MAX {
@@ -706,8 +707,8 @@ mod tests {
             (2, fixture::config(3, 2), &[][..]),
             (3, fixture::config(3, 2), &["partitions"]),
             (2, old(), &["retention_ms"]),
-            // The existing topic's `min_isr` is filled in, although this replication factor would
-            // not allow it.
+            // The request repeats the existing topic's `min_isr`, which is too high for this
+            // replication factor. Only the factor is reported as different.
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,

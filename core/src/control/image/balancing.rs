@@ -70,8 +70,9 @@ impl Image {
         }
     }
 
-    /// Returns whether [`BALANCE_LEVEL`] can be reached immediately, without preventing the
-    /// rollback of an upgrade.
+    /// Returns whether the feature level can be raised to [`BALANCE_LEVEL`] immediately. This
+    /// requires that all brokers are alive and support that level, and that none was ever upgraded.
+    /// Raising the level would prevent the rollback of an upgrade.
     pub fn can_reach_balance_level(&self) -> bool {
         self.brokers.iter().all(|(id, entry)| {
             self.is_alive(*id) && entry.was_never_upgraded() && entry.versions.1 >= BALANCE_LEVEL

@@ -31,12 +31,13 @@ pub struct BrokerEntry {
     /// [`BrokerState::Draining`], even after a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// Whether the broker's volume was found to be restored from an older copy. Such a volume has
-    /// lost promises, so it never votes again.
+    /// Whether the broker's volume was found to be restored from an older copy. Such a volume may
+    /// have lost election promises, so the broker never votes with it again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// Whether the broker was restarted and every process on its volume supported the same feature
-    /// levels. Older controllers drop this field, which only delays raising the level.
+    /// Whether the broker has been restarted, and all processes that have run on its volume
+    /// supported the same feature levels. Older controllers drop this field, which only delays
+    /// raising the feature level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }

@@ -115,8 +115,8 @@ impl PartitionEntry {
             .max(1)
     }
 
-    /// Returns how many in-sync replicas must compare their logs after a restart, so that an intact
-    /// one is among them (R7).
+    /// Returns how many in-sync replicas must compare their logs after a restart to ensure that at
+    /// least one of the compared logs is intact (R7).
     pub fn logs_to_compare(&self, config: &TopicConfig) -> usize {
         usize::try_from(self.floor(config))
             .unwrap_or(usize::MAX)

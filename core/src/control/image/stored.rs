@@ -1,5 +1,6 @@
-//! The storage format of images: each topic separately, plus a frame with everything else. The code
-//! is in this crate because this crate is always compiled with optimizations.
+//! The storage format of images. Each topic is stored separately, and the rest of the image is
+//! stored as one value, called the frame. This code is in `pubsub-core` because that crate is
+//! always compiled with optimizations.
 
 use super::{Image, TopicEntry, Topics};
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// The feature level from which the image holds tenants.
 pub const TENANTS_LEVEL: u16 = 8;
 
-/// Tenants by name, readable like a map. The controller ensures that no prefix starts with another
-/// one.
+/// Tenants by name, readable like a map. The controller ensures that no tenant's prefix starts with
+/// another tenant's prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenants {
     by_name: BTreeMap<String, Tenant>,
@@ -38,9 +38,9 @@ impl Tenants {
 
     /// Returns the tenant whose prefix a name starts with.
     pub fn of(&self, name: &str) -> Option<(&str, &Tenant)> {
-        // Check only the nearest preceding prefix. Any string that sorts between a prefix and a
-        // name with that prefix also starts with the prefix, so it cannot be another tenant's
-        // prefix.
+        // Only the last prefix that sorts at or before `name` can match. If `name` starts with a
+        // prefix, every string that sorts between the two also starts with that prefix, so no such
+        // string can be another tenant's prefix.
         let mut before = self
             .names_by_prefix
             .range::<str, _>((Bound::Unbounded, Bound::Included(name)));

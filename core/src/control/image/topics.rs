@@ -15,7 +15,8 @@ pub struct TopicEntry {
     pub config: TopicConfig,
     /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
-    /// Whether partitions were added, so that a key may have records in more than one.
+    /// Whether partitions were added after the topic was created. A key may then have records in
+    /// more than one partition.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grown: bool,
 }

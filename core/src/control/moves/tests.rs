@@ -372,8 +372,8 @@ fn what_can_not_be_done_is_refused() {
     assert!(matches!(to(&dead, &[1, 3]), Err(Refusal::Conflict { .. })));
 }
 
-/// After a volume is lost, one member is in sync. Removing the other replica would leave a
-/// partition that can never accept writes.
+/// After a volume is lost, only one of two replicas is in sync. Removing the out-of-sync replica
+/// would leave a partition that can never reach `min_isr` and accept writes.
 #[test]
 fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     let image = synced(&with_topic(3, 2, &[1, 2]), &[1]);

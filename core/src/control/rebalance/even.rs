@@ -1,8 +1,8 @@
 //! Evens out the brokers' numbers of replicas, or of leaderships, over a range of partitions.
 //!
-//! One unit at a time shifts from a broker to another that has at least two fewer, through other
-//! brokers if necessary. These shifts are the augmenting paths of a flow problem. When none is
-//! left, no allowed assignment is more even.
+//! Each step shifts one replica or leadership from a broker to another that has at least two fewer,
+//! through intermediate brokers if necessary. These shifts are the augmenting paths of a flow
+//! problem. When no such path is left, no allowed assignment is more even.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
@@ -13,8 +13,9 @@ use std::ops::Range;
 /// make planning quadratic.
 const CANDIDATES_MAX: usize = 16;
 /// The maximum number of partitions that one search skips because shifting them would make their
-/// topic less even. After that, any partition is suitable. If many partitions are pinned, every
-/// shift makes a topic less even, and searching for a better one each time would be quadratic.
+/// topic less even. After that, the search accepts any partition. The limit matters if many
+/// partitions are pinned. Every shift then makes some topic less even, and searching for a better
+/// shift each time would take quadratic time.
 const PASSED_OVER_MAX: usize = 1_000_000;
 
 /// Evens out a role among `parts`, which are the partitions of one topic or of all topics.
@@ -63,7 +64,7 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
 struct Search<'a> {
     layout: &'a mut Layout,
     role: Role,
-    /// The number of parts for which each broker has the role.
+    /// The number of parts (partitions) for which each broker has the role.
     counts: Vec<usize>,
     /// The parts of each broker.
     held: Vec<VecDeque<usize>>,
@@ -83,15 +84,15 @@ impl Search<'_> {
         }
     }
 
-    /// Returns a shortest path to a broker with at least two fewer units, from the fullest broker
-    /// that has such a path.
+    /// Returns a shortest path of shifts from one broker to another whose count is lower by at
+    /// least two. The path starts at the most loaded broker that has such a path.
     fn path(&self) -> Option<Vec<usize>> {
         let brokers = self.layout.brokers();
         let load = |broker: &usize| (self.counts[*broker], self.layout.total(self.role, *broker));
         let mut sources: Vec<_> = (0..brokers).collect();
         sources.sort_by_key(|broker| Reverse(load(broker)));
-        // Shared by all sources: brokers that a fuller source reached without success are no use to
-        // later sources either.
+        // The visited brokers are shared by all sources. If the search from a more loaded source
+        // found no suitable target among them, a less loaded source will not find one either.
         let mut previous: Vec<Option<usize>> = vec![None; brokers];
         for source in sources {
             if previous[source].is_some() {
@@ -122,7 +123,8 @@ impl Search<'_> {
         None
     }
 
-    /// Chooses the part that shifts between two brokers, and removes it from the first one's list.
+    /// Chooses the part to shift from the broker `pair.0` to the broker `pair.1`, and removes it
+    /// from `held[pair.0]`.
     fn take(&mut self, pair: (usize, usize)) -> Option<usize> {
         let (mut best, mut suitable) = (None, 0);
         for _ in 0..self.held[pair.0].len() {
@@ -144,13 +146,14 @@ impl Search<'_> {
         best.map(|(_, part)| part)
     }
 
-    /// Returns the cost of a shift: how much less even the topic gets, how many changes the plan
-    /// gains, and how far the part's size is from the ideal.
+    /// Returns the cost of a shift: how much less even the topic becomes, how many changes the
+    /// shift adds to the plan, and how far the part's size is from the ideal size.
     fn cost(&self, part: usize, (from, to): (usize, usize)) -> (usize, usize, u64) {
         let (layout, role) = (&*self.layout, self.role);
         let before = layout.parts[part].before.with(role);
         let changes = usize::from(before.contains(&from)) + usize::from(!before.contains(&to));
-        // The size at which the brokers' bytes become equal together with their counts.
+        // The ideal size is the one that makes the two brokers hold equally many bytes by the time
+        // that they hold equally many replicas.
         let shifts = layout
             .total(role, from)
             .saturating_sub(layout.total(role, to))

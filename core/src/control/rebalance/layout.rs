@@ -107,7 +107,7 @@ impl Layout {
         self.totals[role as usize][broker]
     }
 
-    /// Returns for how many partitions of the part's topic a broker has the role.
+    /// Returns the number of partitions in the part's topic for which `broker` has the role.
     pub(super) fn share(&self, role: Role, part: usize, broker: usize) -> usize {
         self.shares[role as usize][self.parts[part].topic * self.brokers() + broker]
     }

@@ -9,7 +9,8 @@ use crate::ids::{TopicName, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Adds the pins that follow from a command to its change.
+/// Adds operations to `change` that pin the partitions whose replicas or leader `command`
+/// specifies.
 pub(in crate::control) fn record(image: &Image, command: &Command, change: &mut Change) {
     if image.feature_level < BALANCE_LEVEL {
         return;
@@ -68,7 +69,8 @@ fn pin_new(change: &mut Change, count: usize) {
     }
 }
 
-/// Sets the placements in a change whose operations modify partitions of its topic.
+/// Updates `change` so that it also sets the placement of its topic's partitions. A partition keeps
+/// its placement if `placement` returns `None` for it.
 fn replace(
     image: &Image,
     change: &mut Change,
@@ -103,8 +105,8 @@ fn replace(
     change.ops = others;
 }
 
-/// Returns the operations that let rebalances move a topic's partitions again. Internal topics can
-/// be pinned by elections.
+/// Returns the operations that let rebalances move a topic's partitions again. Internal topics are
+/// accepted too, because a manual leader election can pin them.
 pub(in crate::control) fn release(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
     let (topic, of) = image
         .topic_by_name(name)

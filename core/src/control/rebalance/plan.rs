@@ -53,7 +53,8 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         trades::for_bytes(&mut after);
         after = settled(after);
     } else if after.skew().overall >= before.skew().overall {
-        // The less important goals do not justify moving a partition again.
+        // Discard a later plan unless it improves the `overall` skew. The less important goals do
+        // not justify moving a partition again.
         after = before;
     }
     let moves = image

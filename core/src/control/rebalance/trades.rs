@@ -1,5 +1,5 @@
-//! Exchanges of replicas between two brokers. They keep the replica counts even, and improve
-//! leaders or bytes.
+//! Exchanges of replicas between two brokers. An exchange keeps the replica counts even, and evens
+//! out the leaderships or the bytes.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
@@ -13,9 +13,9 @@ const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
 /// every partition.
 const SEARCHES_MAX: usize = 1_000;
 
-/// Moves leaderships, together with their replicas, to a broker that has too few although it
-/// already leads every partition that it can. That happens if replication factors differ. Returns
-/// whether anything changed.
+/// Moves leaderships to a broker that has too few, by moving the leaders' replicas to it. This is
+/// needed if the broker already leads every partition that it can, which happens when topics have
+/// different replication factors. Returns whether anything changed.
 pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     let leads = |layout: &Layout, broker| layout.total(Role::Leader, broker);
     let mut brokers: Vec<_> = (0..layout.brokers()).collect();
@@ -57,8 +57,9 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     false
 }
 
-/// Returns the parts whose replica can shift between `pair`. `leads` selects the parts that the
-/// first broker leads, or those that it does not.
+/// Returns the parts whose replica can shift from the broker `pair.0` to the broker `pair.1`. If
+/// `leads` is true, returns only parts that `pair.0` leads. Otherwise, returns only parts that it
+/// does not lead.
 fn movable(layout: &Layout, pair: (usize, usize), leads: bool) -> Vec<usize> {
     let fits = |part: &usize| {
         (layout.parts[*part].now.leader == Some(pair.0)) == leads
@@ -106,7 +107,8 @@ pub(super) fn for_bytes(layout: &mut Layout) {
     }
 }
 
-/// Returns how many more bytes the first broker has, if that is worth an exchange.
+/// Returns how many more bytes `from` holds than `to`, or `None` if the difference is too small to
+/// justify an exchange.
 fn gap(layout: &Layout, (from, to): (usize, usize), mean: u64) -> Option<u64> {
     let (heavy, light) = (layout.bytes[from], layout.bytes[to]);
     let is_outside = heavy > mean + mean / 10 || light < mean - mean / 10;
@@ -156,8 +158,9 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
     layout.bytes[from] < before
 }
 
-/// The class, size and index of a replica that can shift. The class is the topic, or `None` for a
-/// shift that is harmless by itself. An exchange within a class makes no topic less even.
+/// A replica that can shift, as its class, size and part index. The class is the replica's topic,
+/// or `None` if shifting the replica alone does not make its topic less even. Exchanging two
+/// replicas of the same class therefore makes no topic less even.
 type Offer = (Option<usize>, u64, usize);
 
 fn offers(layout: &Layout, pair: (usize, usize)) -> Vec<Offer> {
