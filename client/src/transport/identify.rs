@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for discovering the other brokers. The caller whose request triggered the discovery
-/// waits this much longer at most.
+/// The timeout of a request that discovers the other brokers. Discovery delays the response to the
+/// request that triggered it.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a broker reports about its cluster.

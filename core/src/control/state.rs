@@ -247,7 +247,8 @@ impl Leading {
 pub(super) struct Session {
     /// When the registered process was last known to be alive.
     pub(super) last_ack: Mono,
-    /// When any process of this broker, registered or not, was last known to be alive.
+    /// When the broker was last known to be alive as a voter, whether or not the responding process
+    /// was the registered one.
     pub(super) heard: Option<Mono>,
     /// A responding process other than the registered one: its run id, and the times of its first
     /// and latest responses.
