@@ -172,8 +172,8 @@ impl PartitionCheck<'_> {
             let step = compare::step(replicas, superseded.as_mut()).map_err(Finding::Difference)?;
             *compared += step;
             self.bar.inc(step);
-            // Everything read from one replica may be below the log start of the others. Then
-            // nothing was compared, but there is more to read.
+            // A step can compare nothing and still make progress, if all the records read from one
+            // replica are below the log start of the others.
             if step > 0 || read_on {
                 behind_since = None;
                 continue;
@@ -248,8 +248,8 @@ impl PartitionCheck<'_> {
             .await;
         let page = read.map_err(|error| error.to_string())?;
         if page.replica_id != broker {
-            // Otherwise another replica would be compared with itself, which would find no
-            // difference, whatever this replica holds.
+            // Reject the page. Otherwise the replica that responded would be compared with itself,
+            // and any difference in the requested replica would go unnoticed.
             return Err(format!(
                 "broker {} responded instead of the requested broker",
                 page.replica_id

@@ -112,7 +112,8 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
 
 async fn status(output: OutputArgs, client: &Client) -> Result<(), Failure> {
     let mut status = observe(client, client.transport(), client.admin().brokers().await?).await;
-    // The first broker to respond may be cut off and have outdated metadata.
+    // The broker that responded first may be cut off and have outdated metadata. If there is a sign
+    // of that, query the controller instead.
     if let Some(controller) = better_source(client, &status)
         && let Ok(brokers) = controller.json(once("/admin/brokers")).await
     {
@@ -144,8 +145,8 @@ async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> St
     }
 }
 
-/// Returns the broker that reports being the controller, if the broker list does not show it as the
-/// controller.
+/// Returns a connection to a broker that reports itself as the controller although the broker list
+/// does not show it as such. That mismatch suggests that the list is outdated.
 fn better_source(client: &Client, status: &Status) -> Option<Transport> {
     let (controller, _) =
         status
@@ -163,8 +164,8 @@ fn better_source(client: &Client, status: &Status) -> Option<Transport> {
         .ok()
 }
 
-/// Returns the health warnings. There are none from older brokers, or for a token that may not read
-/// the health.
+/// Returns the cluster's health warnings. The result is empty if the broker is too old to report
+/// them, or the token may not read them.
 async fn warnings(source: &Transport) -> Vec<String> {
     let health = source
         .json::<serde_json::Value>(once("/healthz/cluster"))

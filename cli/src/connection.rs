@@ -14,14 +14,15 @@ use std::time::Duration;
 /// The addresses of the brokers that `pubsub local` starts.
 const DEFAULT_BROKERS: &str = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083";
 
-/// How long a broker may take to respond before a command starts with the next address instead.
+/// How long a command waits for a broker to respond to the initial probe before it tries the next
+/// address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether `--quiet` was given. This is process-wide, because only some commands have the option,
 /// but all connect through this module.
 static QUIET: AtomicBool = AtomicBool::new(false);
 
-/// Suppresses the notices about unresponsive brokers while the command is still retrying.
+/// Suppresses the notices that a command prints while it retries unresponsive brokers.
 pub(crate) fn be_quiet() {
     QUIET.store(true, Ordering::Relaxed);
 }
@@ -110,7 +111,7 @@ impl Connection {
     }
 
     /// Like [`Connection::client`], for a long-running command. The client discovers the other
-    /// brokers immediately, so that it survives the loss of the given broker.
+    /// brokers immediately, so that it keeps working if the broker that the user specified fails.
     pub(crate) async fn lasting_client(&self, patience: Duration) -> Result<Client, Failure> {
         let client = self.client(patience).await?;
         let transport = client.transport().clone();

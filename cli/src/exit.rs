@@ -136,7 +136,8 @@ pub(crate) fn with_nearest(error: &str) -> String {
     let [before, given, _, known @ ..] = parts.as_slice() else {
         return error.to_owned();
     };
-    // Every other part is a separator between the names: "or" or a comma.
+    // The text was split at backticks, so field names alternate with separators (a comma or "or").
+    // Take only the names.
     let names = known
         .iter()
         .step_by(2)

@@ -299,7 +299,8 @@ fn totals(group: &GroupStatus) -> String {
     topics.map(line).collect()
 }
 
-/// Describes how a group differs from a stable group with the default broker-side assignment.
+/// Returns notes on a group's assignment: whether it is client-side, uses the consumer protocol, or
+/// is rebalancing. The result is empty if none of these applies.
 fn notes(assignment: &GroupAssignment) -> String {
     let GroupAssignment {
         protocol_type,

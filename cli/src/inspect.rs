@@ -114,13 +114,15 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
 }
 
 pub(crate) fn failure(error: impl Into<anyhow::Error>) -> Failure {
-    // SQLite's errors repeat themselves as their own causes.
+    // Drop the causes that start with "Error code", because they only repeat the SQLite error that
+    // precedes them.
     let mut causes: Vec<String> = error.into().chain().map(ToString::to_string).collect();
     causes.retain(|cause| !cause.starts_with("Error code "));
     Failure::local(causes.join(": "))
 }
 
-/// Reads the keys from the environment only, because other users can see a command line.
+/// Reads the storage keys from environment variables. There is no option for them, because other
+/// users of the machine can see command lines.
 fn keys() -> Result<Vec<StorageKey>, Failure> {
     let mut keys = Vec::new();
     for variable in ["PUBSUB_STORAGE_KEY", "PUBSUB_STORAGE_KEYS_OLD"] {
@@ -210,7 +212,7 @@ fn object(names: &[String], cells: &[Cell<'_>]) -> String {
     output::escaped_lines(&format!("{{{}}}", members.collect::<Vec<_>>().join(",")))
 }
 
-/// Bytes, and text that is not UTF-8, become `{"base64": …}`.
+/// Converts a cell to JSON. Binary data, and text that is not UTF-8, become `{"base64": …}`.
 fn value(cell: &Cell<'_>) -> Value {
     let encoded = |bytes| json!({"base64": BASE64_STANDARD.encode(bytes)});
     match *cell {

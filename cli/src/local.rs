@@ -37,12 +37,13 @@ const LOG_TAIL_LINES: usize = 15;
 const LOG_TAIL_BYTES: usize = 64 << 10;
 /// Maximum number of child process events that wait to be printed.
 const EVENTS_MAX: usize = 64;
-/// Gives the first broker Kafka's standard port, 9092.
+/// The default base of the Kafka ports. Broker 1 then gets Kafka's standard port, 9092.
 const KAFKA_PORT_BASE: u16 = 9091;
 /// The ports that `--free-ports` chooses from. Operating systems assign higher ports to outgoing
 /// connections, so no such connection can take the port of a restarting broker.
 const FREE_PORTS: Range<u16> = 20_000..32_000;
-/// The distance between the port bases of a cluster on free ports.
+/// With `--free-ports`, the distance between the bases of a cluster's client, election and Kafka
+/// ports.
 const PORT_BASE_STEP: u16 = 10;
 const _: () = assert!(BROKERS_MAX < PORT_BASE_STEP as u32);
 /// Number of random bytes in a cluster secret.
@@ -127,7 +128,8 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
             .children
             .spawn(supervise(child, supervision.clone()));
     }
-    // Leave only the children's clones, so that the channel closes when the last child exits.
+    // Drop this copy of the event sender, so that the channel closes when the last supervising task
+    // exits.
     drop(supervision);
     let outcome = tokio::select! {
         outcome = cluster.serve(&args) => outcome,
@@ -143,7 +145,8 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
 
 /// Returns the plan, and a lock on its ports that must be held while the cluster runs.
 fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> {
-    // Children run in the same directory, but the paths that are printed should work anywhere.
+    // Make the path absolute. A relative one would work for the child processes, but the printed
+    // paths should be valid from any directory.
     let data = std::path::absolute(&args.data)
         .map_err(|error| Failure::local(format!("can't use {}: {error}", args.data.display())))?;
     let mut plan = LocalPlan {
@@ -222,9 +225,9 @@ fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
 
 /// Returns a lock on the plan's ports if they are all free.
 ///
-/// Ports also appear free while another cluster's brokers are starting or dead. A UDP port
-/// therefore serves as a lock between clusters. Only one process can bind it, and the operating
-/// system releases it no matter how that process exits.
+/// Checking the ports is not enough, because another cluster's ports also appear free while its
+/// brokers are starting or dead. A UDP port therefore serves as a lock between clusters. Only one
+/// process can bind it, and the operating system releases it no matter how that process exits.
 fn claim_ports(plan: &LocalPlan, lock_port: u16) -> Option<UdpSocket> {
     let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, lock_port)).ok()?;
     plan.busy_ports().ok()?.is_empty().then_some(claim)
@@ -249,8 +252,8 @@ fn busy_failure(busy: &[BusyPort]) -> Failure {
 /// Returns the number of brokers with which the cluster in the data directory was created. For a
 /// new cluster, stores that number.
 ///
-/// A cluster's initial brokers remain its voters and decide by majority, so running fewer brokers
-/// than that would hang silently.
+/// Fails if the plan has fewer brokers than that. A cluster's initial brokers remain its voters,
+/// and without a majority of them the cluster would hang silently.
 fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
     let file = plan.data.join("founders");
     let written = match std::fs::read_to_string(&file) {
@@ -343,8 +346,8 @@ impl Cluster {
             } else {
                 topic
             }),
-            // Print a single line, because the program that reads it can't wait for the end of the
-            // output.
+            // Print the JSON on a single line. This command keeps running, so a program that reads
+            // its output cannot wait for the end of the output.
             Output::Json => crate::output::line(&self.addresses().to_string()),
         }
 
@@ -431,7 +434,7 @@ impl Cluster {
     async fn create_topic(&self, topic: &str) -> Result<(), Failure> {
         let failed =
             |what: String| Failure::local(format!("topic {topic} was not created: {what}"));
-        // The brokers may run with PUBSUB_AUTH=on.
+        // Authenticate with the cluster secret, because the brokers may run with `PUBSUB_AUTH=on`.
         let secret = PeerSecret::new(&secret(&self.plan.secret_file())?);
         let credentials = secret.map_or(Credentials::None, Credentials::Secret);
         let config = TransportConfig {
@@ -475,7 +478,8 @@ impl Cluster {
             self.plan.broker_url(1),
             program(),
         );
-        // The brokers inherited the same variable.
+        // The brokers inherited this process's `PUBSUB_AUTH`, so it shows whether they require a
+        // token.
         let closed = std::env::var("PUBSUB_AUTH").is_ok_and(|mode| mode == "on");
         let ticket = match closed {
             true => format!(

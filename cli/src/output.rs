@@ -15,8 +15,8 @@ use std::sync::OnceLock;
 
 /// The message for when the reader of standard output has closed it.
 pub(crate) const CLOSED: &str = "standard output was closed";
-/// A file system with fewer free blocks counts as full, because file systems reject writes shortly
-/// before their last block is used.
+/// A file system with fewer free blocks than this counts as full, because file systems reject
+/// writes shortly before their last block is used.
 const FREE_BLOCKS_MIN: u64 = 16;
 
 /// The first failure to print a result.
@@ -65,8 +65,8 @@ pub(crate) fn table(headings: &[&str]) -> Table {
     table
 }
 
-/// Prints lines to standard output. A failure does not stop the command, whose exit code must still
-/// report what it did; see [`failure`].
+/// Prints lines to standard output. A failure to print does not stop the command, because its exit
+/// code must still report the outcome of its work. See [`failure`].
 pub(crate) fn line(text: &str) {
     let _ = rows(&format!("{}\n", escaped_lines(text.trim_end())));
 }
@@ -139,7 +139,7 @@ pub(crate) fn fault() -> Option<String> {
 
 fn closed_within(timeout: Option<&Timespec>) -> bool {
     let out = std::io::stdout();
-    // Errors and hang-ups are reported without being requested.
+    // Request no events, because `poll` always reports errors and hang-ups.
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
     let polled = retry_on_intr(|| poll(&mut watched, timeout));
     polled.is_ok()

@@ -257,7 +257,8 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
         delay: args.delay,
         idempotent: !args.at_most_once,
         retry_unknown: !args.at_most_once,
-        // An interactive user sees the failure, and can continue.
+        // Keep publishing after a failure only in interactive mode, where the user sees the failure
+        // and can decide how to continue.
         halt_on_failure: !typed,
         ..ProducerConfig::default()
     };
@@ -290,7 +291,7 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     let aborted = async {
         stop_signal().await;
         stop.notify_one();
-        // A timeout and a second signal mean the same here.
+        // Abort after the timeout or at a second signal, whichever comes first.
         let _ = tokio::time::timeout(STOP_TIMEOUT, stop_signal()).await;
     };
     let outcome = tokio::select! {
@@ -351,7 +352,8 @@ async fn interactive(
     Ok(())
 }
 
-/// Sends a record to its own partition if it has one, and otherwise lets the producer choose.
+/// Sends a record to `partition` if one is given, and otherwise lets the producer choose the
+/// partition.
 async fn send(
     producer: &BatchProducer,
     partition: Option<u32>,
@@ -449,7 +451,8 @@ async fn feed(
                 bytes,
                 ticket,
             }),
-            // The batch that failed reports the cause.
+            // The producer has stopped because an earlier batch failed. That batch's tickets report
+            // the cause.
             Err(PublishError::Closed) => return Ok(()),
             Err(error) => return Err(at_line(Refusal::new(error.to_string()))),
         }

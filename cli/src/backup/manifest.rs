@@ -54,11 +54,12 @@ pub(crate) struct Manifest {
     pub(crate) finished: Option<String>,
     pub(crate) topics: Vec<SavedTopic>,
     pub(crate) groups: Vec<SavedGroup>,
-    /// Whether consumer progress and delayed records are saved. They are saved before the records,
-    /// so that they are never ahead of the records.
+    /// Whether consumer progress and delayed records have been saved. They are saved before the
+    /// topics' records, so that they never refer to records that the backup lacks.
     #[serde(default)]
     pub(super) state_saved: bool,
-    /// Whether the grants and tenants are to be saved along with that state.
+    /// Whether the grants and tenants are to be saved together with consumer progress and delayed
+    /// records.
     #[serde(default)]
     pub(super) with_grants: bool,
     /// One line per grant, with its name.
@@ -82,7 +83,7 @@ pub(crate) struct SavedFile {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
-    /// The content, in a bucket.
+    /// The chunks that hold the file's content, if the backup is in a bucket.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) chunks: Vec<Chunk>,
 }
@@ -105,17 +106,18 @@ pub(crate) struct SavedTopic {
     pub(crate) config: TopicConfig,
     /// Partitions whose records are saved.
     pub(crate) logs: Vec<SavedLog>,
-    /// Lines of `Progress`.
+    /// A file with one `Progress` on each line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<SavedFile>,
-    /// Lines of `DelayedBatch`, by partition and due time.
+    /// A file with one `DelayedBatch` on each line, sorted by partition and due time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed: Option<SavedFile>,
-    /// The number of records in those lines.
+    /// The number of records in `delayed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed_records: Option<u64>,
-    /// The end offset of each partition when its delayed records were saved. Records after it may
-    /// be deliveries of those same delayed records.
+    /// The end offset of each partition at the time its delayed records were saved. The partition
+    /// is saved only up to this offset, because later records may be deliveries of those same
+    /// delayed records.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,
 }
@@ -155,9 +157,11 @@ pub(crate) struct SavedLog {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) records: Option<u64>,
     pub(crate) bytes: u64,
-    /// Empty in a bucket, where only chunks have checksums.
+    /// The file's checksum. It is empty if the backup is in a bucket, where only chunks have
+    /// checksums.
     pub(crate) sha256: String,
-    /// The content, in a bucket. The first chunk may begin before `start`.
+    /// The chunks that hold the batches, if the backup is in a bucket. The first chunk may begin
+    /// before `start`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) chunks: Vec<Chunk>,
 }
@@ -357,7 +361,8 @@ impl Manifest {
             .retain(|group| !group.positions.is_empty() || !group.work.is_empty());
     }
 
-    /// Renames the only topic. A default dead-letter topic follows the new name.
+    /// Renames the backup's only topic. A queue that uses the default dead-letter topic switches to
+    /// the default for the new name.
     pub(crate) fn rename(&mut self, name: &str) {
         self.topics
             .iter_mut()

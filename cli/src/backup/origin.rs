@@ -27,7 +27,8 @@ pub(crate) enum Origin<'a> {
 }
 
 impl<'a> Origin<'a> {
-    /// Opens a partition at its start, or at least no later than the last batch before `offset`.
+    /// Opens a saved partition for reading. It may skip ahead, but never past the last batch before
+    /// `offset`.
     pub(crate) fn log(self, log: &'a SavedLog, offset: Offset) -> Result<Reader<'a>, Failure> {
         let first = log
             .chunks
@@ -67,7 +68,7 @@ impl<'a> Origin<'a> {
     }
 }
 
-/// Reads batches or lines. Neither spans two chunks.
+/// Reads batches or lines. No batch or line spans two chunks.
 pub(crate) struct Reader<'a> {
     path: PathBuf,
     current: Box<dyn BufRead>,
@@ -128,7 +129,8 @@ impl Reader<'_> {
 /// Verifies stored files and chunks against manifests.
 pub(crate) struct Verifier<'a> {
     origin: Origin<'a>,
-    /// Set if only the lengths of chunks are compared.
+    /// The listing of the bucket's chunks. If it is set, chunks are not downloaded, and only their
+    /// lengths are checked against it.
     data: Option<Listing>,
     /// The chunks verified so far. Backups share chunks, and each needs to be read only once.
     verified: RefCell<BTreeSet<String>>,

@@ -28,7 +28,7 @@ pub(super) struct Source {
     partition: u32,
     compacted: bool,
     backup: Backup,
-    /// Set for brokers that cannot export.
+    /// An ordinary HTTP reader, used instead of `backup` for brokers that do not support export.
     plain: Option<PartitionLog>,
 }
 
@@ -56,8 +56,8 @@ impl Source {
         };
         let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
         let mut page = ExportPage::default();
-        // These brokers do not report the log start, and in a compacted topic it cannot be
-        // distinguished from a gap.
+        // Brokers without export do not report the log start, so infer it from the first batch. In
+        // a compacted topic, records deleted by retention cannot be distinguished from a gap.
         let first = |page: &BatchPage| {
             page.batches
                 .first()
@@ -66,7 +66,8 @@ impl Source {
         if from == 0 {
             page.log_start = first(&read);
         } else if !self.compacted && first(&read) > from {
-            // Check the real log start, because a topic that was once compacted still has gaps.
+            // Records are missing before the first batch. Look up the actual log start, because
+            // they may only be a gap in a topic that used to be compacted.
             page.log_start = first(&plain.read(None).await?);
         }
         page.next = read
@@ -121,8 +122,9 @@ impl Source {
         Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
     }
 
-    /// Fails rather than joining two diverged logs. A new leader's batch may follow a log that an
-    /// unclean election has truncated.
+    /// Checks that `batch` continues the saved part of the log, so that two diverged logs are never
+    /// joined. If the leader epoch has changed, an unclean election may have truncated records that
+    /// were already saved.
     async fn check_continues(&self, last: Option<Extent>, batch: &Batch) -> Result<(), Stop> {
         let comparable = !self.compacted && self.plain.is_none();
         match last.filter(|last| comparable && last.epoch != batch.leader_epoch()) {
@@ -262,8 +264,8 @@ struct Span {
 }
 
 impl Span {
-    /// Starts over if retention has overtaken the backup, so that the backup has no hole. Returns
-    /// whether it started over.
+    /// Starts over at the new log start if retention has deleted records that were not saved yet,
+    /// so that the backup has no hole. Returns whether it started over.
     fn skip_expired(&mut self, log_start: Offset) -> bool {
         let overtaken = log_start > self.next;
         if overtaken {
@@ -280,8 +282,8 @@ impl Span {
             if batch.end_offset() <= self.next || self.next >= self.end {
                 continue;
             }
-            // Compaction removed a record because of a newer one, which must be saved too or the
-            // key would be lost.
+            // Compaction has removed a record here in favor of a newer one. Extend the end so that
+            // the newer record is saved too, or the backup would lack that key.
             if batch.base_offset() > self.next || batch.is_sparse() {
                 self.end = self.end.max(page.high_watermark);
             }

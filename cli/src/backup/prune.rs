@@ -1,8 +1,8 @@
 //! Deletes old backups from a bucket, and the chunks that are no longer referenced.
 //!
-//! A run can reference another run's chunk only while a manifest or a checkpoint references it, and
-//! names are never reused. A chunk that becomes unreferenced therefore stays unreferenced, and may
-//! be deleted at any later time.
+//! A run (one execution of `pubsub backup`) can inherit a chunk from another run only while a
+//! manifest or a checkpoint references that chunk, and chunk names are never reused. A chunk that
+//! becomes unreferenced therefore stays unreferenced, and may be deleted at any later time.
 
 use super::bucket::{BACKUPS, Bucket, DATA, RUNS, Unread};
 use super::upload::{ABANDONED_AFTER, Checkpoint};
@@ -76,12 +76,12 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
 }
 
 async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
-    // List the chunks first. A run writes its checkpoint before any chunk, so each listed chunk has
-    // an owner that the passes can find.
+    // List the chunks before the checkpoints and manifests. A run writes its checkpoint before any
+    // chunk, so the passes below find the run that owns each listed chunk.
     let mut chunks = bucket.list(DATA).await?;
     let mut seen = BTreeSet::new();
-    // References move between checkpoints and manifests, so only a pass that finds nothing new has
-    // seen them all.
+    // A run that finishes during a pass replaces its checkpoint with a manifest, and that pass
+    // could miss both. So repeat until a pass finds no new checkpoint or manifest.
     for pass in 0..PASSES_MAX {
         let before = seen.len();
         for folder in [RUNS, BACKUPS] {

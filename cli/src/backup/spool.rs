@@ -31,7 +31,8 @@ enum Backing<'a> {
         path: PathBuf,
         file: File,
     },
-    /// The spilled chunks with their positions, and the entries after them.
+    /// `spilled` lists the chunks that were uploaded to free memory, each with its position in the
+    /// spool. `tail` holds the later entries in memory.
     Bucket {
         upload: &'a Upload<'a>,
         spilled: Vec<(u64, Chunk)>,
@@ -92,8 +93,7 @@ impl<'a> Spool<'a> {
         })
     }
 
-    /// Returns the entries at these locations. Downloads each chunk that contains any of them only
-    /// once.
+    /// Returns the entries at these locations. Downloads each needed chunk only once.
     pub(super) async fn read(&self, places: &[Location]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut entries = vec![Vec::new(); places.len()];
         match &self.backing {

@@ -64,8 +64,9 @@ async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Fa
     Ok(all)
 }
 
-/// Adds the topics that were created since the backup began. A job that the progress shows as
-/// finished may be in a dead-letter topic that was created for it.
+/// Adds the topics that were created since the backup began. The saved progress may show a job as
+/// dead-lettered into a topic that was created only then, and the backup would otherwise lose that
+/// job.
 async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
     let known: BTreeSet<String> = manifest
         .topics

@@ -1,8 +1,9 @@
 //! One run of a backup into a bucket.
 //!
 //! Runs need neither a lock nor conditional writes, which not every server supports. Each run
-//! writes only objects with its own names. Its checkpoint protects those objects and its inherited
-//! chunks from pruning, until its manifest takes over.
+//! writes only objects whose names contain its own id. Until the run writes its manifest, its
+//! checkpoint protects those objects from pruning, along with the chunks that it inherits from
+//! earlier runs.
 
 use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
 use super::manifest::{Manifest, checksum};
@@ -30,8 +31,8 @@ const STARTS_MAX: usize = 5;
 /// The content of `runs/ID`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// Every object of other runs that this run may use. The set never changes, so any version of
-    /// the checkpoint protects them all.
+    /// The names of all objects from other runs that this run may reuse. The set never changes, so
+    /// any version of the checkpoint protects them all from pruning.
     pub(crate) pinned: BTreeSet<String>,
     logs: BTreeMap<TopicId, BTreeMap<u32, Uploaded>>,
     /// The chunks of JSON lines files.
@@ -64,8 +65,8 @@ impl Checkpoint {
         }
     }
 
-    /// Inherits the chunks of each of the manifest's topics from the newest run that has the topic.
-    /// Also returns the folders and ids of the runs used.
+    /// For each topic in the manifest, inherits the chunks of the newest run that has that topic.
+    /// Also returns the folders and ids of the runs that it inherited from.
     async fn inherit(
         bucket: &Bucket,
         manifest: &Manifest,
@@ -141,7 +142,8 @@ impl Checkpoint {
 pub(super) struct Upload<'a> {
     pub(super) bucket: &'a Bucket,
     pub(super) id: String,
-    /// The chunks that existed once the inherited ones were protected.
+    /// The listing of the bucket's chunks, taken after the first checkpoint protected the inherited
+    /// chunks from pruning.
     data: Listing,
     checkpoint: RefCell<Checkpoint>,
     changed: Cell<bool>,
@@ -165,15 +167,16 @@ impl<'a> Upload<'a> {
             if full {
                 (checkpoint, used) = (Checkpoint::default(), Vec::new());
             }
-            // List every topic, so that a run that resumes this one does not search older runs.
+            // Give every topic an entry, even an empty one. If this run is interrupted, the next
+            // run then inherits from this one instead of searching older runs.
             manifest
                 .topics
                 .iter()
                 .for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
             let (id, renewed) = (new_id(), SystemTime::now());
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
-            // If the source runs still exist, the inherited chunks have been protected
-            // continuously.
+            // Check that the runs inherited from still exist. If they do, their chunks cannot have
+            // been pruned before the new checkpoint was written.
             let (runs, backups) = (bucket.list(RUNS).await?, bucket.list(BACKUPS).await?);
             if used
                 .iter()

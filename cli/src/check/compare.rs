@@ -42,9 +42,9 @@ impl Replica {
         self.next
     }
 
-    /// Returns the offset after the last record that consumers may read from this replica, as far
-    /// as is known. If the replica returned no more records, this is the offset reached so far,
-    /// regardless of its high watermark.
+    /// Returns the known end of the records that consumers may read from this replica. If its last
+    /// read returned no records, the end is the offset read so far, even if its high watermark is
+    /// higher.
     pub(super) fn end(&self) -> Offset {
         if self.records.is_empty() {
             self.next
@@ -167,8 +167,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Tracks the keys for which a newer record must still follow in a compacted topic. Each replica
-/// removes older records independently, but keeps the newest record of each key.
+/// Tracks the records that some replica of a compacted topic lacks. Each replica compacts
+/// independently, so a missing record is legitimate if a newer record with the same key follows.
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
     /// The offsets of records that a replica lacks but another one has, by broker and key. A newer

@@ -31,8 +31,8 @@ Records that were stored only on the lost volumes are LOST.
 After the recovery, start the lost brokers with empty volumes. These brokers then copy their partitions from
 the other brokers and become voters again.";
 
-/// How long to keep trying to elect leaders for partitions without an in-sync replica. Some of the
-/// candidates must register first.
+/// How long to keep trying to elect leaders for partitions without an in-sync replica. The wait is
+/// needed because some candidate brokers must first register with the recovered cluster.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
 /// Interval between checks of the partitions that lack a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -136,7 +136,7 @@ async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Fa
             Failure::local(text).hint("`pubsub cluster status` shows which brokers are down")
         );
     }
-    // The older name of the route, which brokers of every release have.
+    // Use the route's older name, because brokers of every release support it.
     let path = format!("/admin/brokers/{}/found-anew", controller.broker_id);
     let has = only.json(once(&path)).await.ok();
     Ok(has.map(|has| Survivor {
@@ -145,8 +145,8 @@ async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Fa
     }))
 }
 
-/// Chooses the survivor with the newest metadata, and finds the partitions of which no survivor is
-/// known to have a complete replica.
+/// Chooses the survivor with the newest metadata, and finds the partitions that have no in-sync
+/// replica on any survivor.
 fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     let newest = |survivor: &&Survivor| {
         (
@@ -190,8 +190,9 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     })
 }
 
-/// Returns the log end of a partition's longest replica, and its broker. `index` is a shortcut,
-/// because most survivors list the partition at the same position.
+/// Returns the log end of a partition's longest replica, and the broker that holds it. `index` is
+/// where to look first in each survivor's partition list, because most survivors list the partition
+/// at the same position.
 fn longest(
     survivors: &[Survivor],
     index: usize,

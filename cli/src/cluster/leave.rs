@@ -1,5 +1,5 @@
-//! `pubsub cluster leave`: waits until a broker can be stopped safely. The Helm chart makes every
-//! broker's pod run it before the stop signal is sent.
+//! `pubsub cluster leave`: waits until a broker can be stopped safely. The Helm chart runs this
+//! command in each broker's pod before the broker receives its stop signal.
 
 use crate::exit::Failure;
 use crate::signals::say;

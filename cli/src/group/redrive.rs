@@ -11,7 +11,7 @@ use pubsub_core::ids::GroupId;
 use pubsub_core::limits::POLL_RECORDS_MAX;
 use pubsub_core::wire::redrive::{DeadLetterId, DeadLetterPage, Redriven};
 
-/// The most characters of a key or a value in a table.
+/// Maximum number of characters of a key or value that the table shows.
 const CELL_CHARS_MAX: usize = 40;
 
 pub(super) const LIST_EXAMPLES: &str = "Examples:\n  pubsub group dead-letters mailers --topic mails\n  \

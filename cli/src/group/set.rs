@@ -244,7 +244,8 @@ pub(super) fn shown(work: &WorkStatus) -> String {
              set --dead-letters all and reset this group's offsets)"
         ),
     };
-    // Brokers never copy a dead letter again, whatever the settings.
+    // A record that is already in its dead-letter topic is never dead-lettered again, regardless of
+    // the settings.
     let destination = if let Some(error) = &work.dead_letter_error {
         format!("the record stays in the queue, because it cannot be dead-lettered: {error}")
     } else if work.topic.ends_with(DEAD_LETTERS) {

@@ -31,8 +31,8 @@ pub(crate) struct LocalPlan {
 /// The option that changes the Kafka ports.
 pub(crate) const KAFKA_OPTION: &str = "--kafka-port-base";
 
-/// Enabled unless the user sets this variable, because programs written for Kafka expect topics to
-/// be created automatically.
+/// The variable that enables automatic topic creation for Kafka clients. It is set to true unless
+/// the user has set it, because programs written for Kafka expect that behavior.
 const AUTO_CREATE: &str = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS";
 
 /// One child process.
@@ -40,7 +40,7 @@ const AUTO_CREATE: &str = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS";
 pub(crate) struct ChildPlan {
     /// The display name, which is also the name of the log file.
     pub(crate) name: String,
-    /// Arguments for the same executable.
+    /// The command-line arguments. The child runs the same executable as this process.
     pub(crate) args: Vec<OsString>,
     /// Environment variables to set. An empty value removes the variable. The cluster secret is
     /// added when the process is started.
@@ -203,7 +203,8 @@ impl LocalPlan {
         ];
         if let Some(base) = self.kafka_port_base {
             env.push(("PUBSUB_KAFKA_PORT", (u32::from(base) + id).to_string()));
-            // Another program may take the port before the broker does.
+            // Let the broker start without its Kafka listener if another program takes the port
+            // first.
             env.push(("PUBSUB_KAFKA_IF_FREE", "true".to_owned()));
             env.push((
                 AUTO_CREATE,
@@ -211,7 +212,8 @@ impl LocalPlan {
             ));
         }
         if id > 1 {
-            // External clients use a single address, and only one process can listen on it.
+            // Only broker 1 gets the listener for external Kafka clients. They use a single
+            // address, and only one process can listen on it.
             env.extend(
                 [
                     "PUBSUB_KAFKA_OUTSIDE_PORT",

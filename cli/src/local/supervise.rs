@@ -74,7 +74,8 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
                 return;
             }
         };
-        // Waiting for a child closes its standard input, so take the pipe and keep it open here.
+        // `Child::wait` closes the child's standard input, which would make the child stop. So take
+        // the pipe out of `child`, and keep it open here.
         let lifeline = child.stdin.take();
         let pid = child.id().unwrap_or_default();
         tell(
@@ -137,8 +138,8 @@ fn start(plan: &ChildPlan, supervision: &Supervision) -> anyhow::Result<Child> {
     command
         .args(&plan.args)
         .env("PUBSUB_CLUSTER_SECRET", &supervision.secret)
-        // Nothing is written to this pipe. Its closing signals to the child that its supervisor has
-        // exited, even after `kill -9`.
+        // Nothing is written to this pipe. It closes when the supervisor exits, even after
+        // `kill -9`, and the child then stops.
         .stdin(Stdio::piped())
         .stdout(log)
         .stderr(errors)

@@ -46,8 +46,8 @@ pub(super) async fn settle(
     })
 }
 
-/// Ranks failures by severity, from lowest to highest: caused by another failure, definite, and
-/// with an unknown outcome.
+/// Ranks a failure by severity. The lowest is a failure that another failure caused, then a
+/// definite failure, and the highest is an unknown outcome.
 fn gravity(error: &PublishError) -> u8 {
     match error {
         PublishError::Closed => 0,

@@ -175,8 +175,8 @@ fn hand_over(
             // Ignore errors in skipped lines, which were published earlier.
             Err(_) if recovers && is_before(number) => continue,
             Err(refusal) => {
-                // The lines before the bad one are valid, so send them first. A dropped receiver
-                // needs neither message.
+                // The lines before the bad one are valid, so send them first. Send errors are
+                // ignored, because they mean that the receiver is gone.
                 let _ = chunks.blocking_send(Ok(lines));
                 let _ = chunks.blocking_send(Err(Bad {
                     line: number,
@@ -193,8 +193,8 @@ fn hand_over(
                 bytes: line,
             });
         }
-        // Collect only the lines that can be read without blocking, so that an interactive user
-        // does not have to fill a chunk.
+        // Send the chunk early if reading the next line may block, so that an interactive user does
+        // not have to fill a whole chunk.
         if end || waits || lines.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES {
             bytes = 0;
             if chunks

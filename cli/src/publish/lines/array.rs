@@ -74,7 +74,8 @@ impl<R: BufRead> Elements<R> {
         }
     }
 
-    /// Reads up to the comma or bracket that ends an element, and returns both.
+    /// Reads up to the comma or bracket that ends an element. Returns the element and that
+    /// character.
     fn element(&mut self) -> Result<(Vec<u8>, u8), Refusal> {
         let mut element = Vec::new();
         let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);

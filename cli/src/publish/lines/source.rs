@@ -44,7 +44,8 @@ impl<R: Read> Source<R> {
         self.rest.buffer().is_empty() && self.seen.position() >= wide(self.seen.get_ref().len())
     }
 
-    /// Returns whether the text begins with `[`. Call it first; it consumes nothing.
+    /// Returns whether the text begins with `[`. Must be called before `next`. It consumes no
+    /// input.
     pub(super) fn begins_array(&mut self) -> Result<bool, Error> {
         self.peek()?;
         self.begun = true;
@@ -120,8 +121,8 @@ impl<R: Read> Source<R> {
             .unwrap_or(UTF_8);
         self.seen = Cursor::new(line);
         let line = self.read_line()?;
-        // Classic Mac OS ended lines with a carriage return. If the input has a line feed, a
-        // carriage return is part of the text.
+        // Classic Mac OS ended lines with a carriage return. Assume that convention only if the
+        // input has no line feed.
         if !self.is_ended(&line) && line.contains(&b'\r') {
             self.end = b'\r';
         }
@@ -143,8 +144,8 @@ impl<R: Read> Source<R> {
         if ended && self.end == b'\n' && text.last() == Some(&b'\r') {
             text.pop();
         }
-        // A byte-order mark occurs at the start of the input, and in the middle of concatenated
-        // files.
+        // Check every line for a byte-order mark, because concatenated files have marks in the
+        // middle of the input too.
         if text.starts_with("\u{feff}".as_bytes()) {
             text.drain(.."\u{feff}".len());
         }
