@@ -96,8 +96,8 @@ impl Service {
         }))
     }
 
-    /// Returns the cluster layer, for background tasks and requests of other brokers. It checks no
-    /// grants, so `http` and `kafka` must not call this.
+    /// Returns the cluster layer, for background tasks and for requests from other brokers. That
+    /// layer performs no authorization, so the `http` and `kafka` modules must not call this.
     pub(crate) fn cluster_layer(&self) -> &Broker {
         &self.broker
     }

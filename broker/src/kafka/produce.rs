@@ -35,8 +35,8 @@ use transactional::{Unverified, Verdict, number_for};
 pub(super) struct Producing {
     /// For each partition, a producer's first batch (sequence 0) if it was rejected as too large.
     /// The client splits and resends that batch, and the batches that are already in flight must
-    /// not overtake it. The log cannot enforce that order, because it may have forgotten the
-    /// producer.
+    /// not overtake it. The log's own check is not enough, because a log that may have forgotten
+    /// producers lets an unknown producer start at any sequence number.
     too_large: HashMap<TopicPartition, Producer>,
     unverified: Unverified,
     confirmed: Confirmed,

@@ -28,8 +28,8 @@ use tokio::time::Instant;
 /// The delay before another attempt to reach the controller.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a broker waits to become the controller after another broker has forwarded changes to
-/// it as the controller.
+/// How long a broker waits to become the controller when it receives forwarded changes. The
+/// forwarding broker already considers it the controller.
 const FORWARDED_WAIT: Duration = Duration::from_millis(1_000);
 
 /// How long a broker waits for the image that contains a committed change.
@@ -75,11 +75,11 @@ impl Service {
         ))
     }
 
-    /// Returns the topic as a change would leave it, judging by this broker's image, and changes
-    /// nothing.
+    /// Dry-runs a change against this broker's image, and returns the topic as it would be
+    /// afterwards. Nothing is changed.
     ///
     /// # Errors
-    /// As [`Service::change`].
+    /// See [`Service::change`].
     pub(crate) async fn check_change(
         &self,
         cx: &Context,
@@ -276,8 +276,9 @@ impl Service {
             {
                 Some(LARGE_RECORD_LEVEL)
             }
-            // This level records manual placement. Request it only if it is reachable, because a
-            // move does not justify waiting for it or giving up the option of a rollback.
+            // `BALANCE_LEVEL` lets the image record that a placement is manual. Request that level
+            // only if it can be reached immediately. Moving a replica is not worth waiting for the
+            // level, or losing the option to roll back an upgrade.
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
@@ -312,8 +313,8 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Results> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // The controller gets a slightly shorter timeout, so that its more precise error still
-        // arrives.
+        // Give the controller a slightly shorter timeout. Its error is more precise, and then
+        // arrives before this broker's own timeout expires.
         let theirs = timeout.saturating_sub((timeout / 10).min(Duration::from_millis(200)));
         let request = Request::Propose {
             changes: changes.to_vec(),
@@ -388,8 +389,8 @@ impl Service {
     }
 }
 
-/// Returns the change that creates a topic. `place` is the part of the request that an invalid name
-/// is reported for.
+/// Returns the change that creates a topic. `place` names the part of the request that holds the
+/// topic name, such as `body`, for use in validation errors.
 ///
 /// # Errors
 /// 422 for an invalid or reserved name.

@@ -90,8 +90,8 @@ impl Context {
         Ok(self.principal.may_see(topic)?)
     }
 
-    /// Requires a permission on a topic other than `monitor`, which must not contribute to any
-    /// change.
+    /// Requires `publish`, `read` or `manage` on a topic. `monitor` is not enough, because it must
+    /// never help to authorize a change.
     pub(super) fn may_use_topic(&self, topic: &str) -> ServiceResult<()> {
         self.may_describe_topic(topic)?;
         let holds = |action| self.principal.holds(action, What::Topic(topic));
@@ -173,7 +173,7 @@ impl Context {
         self.require(Action::Manage, What::Cluster)
     }
 
-    /// Returns the topics of an image that belong in the caller's lists.
+    /// Returns the topics of an image that the caller may see in list responses.
     pub(crate) fn listed_topics<'a>(
         &self,
         image: &'a Image,
@@ -185,17 +185,17 @@ impl Context {
         })
     }
 
-    /// Returns whether a topic belongs in the caller's lists.
+    /// Returns whether the caller may see a topic in list responses.
     pub(super) fn lists_topic(&self, topic: &str) -> bool {
         self.principal.sees(topic)
     }
 
-    /// Returns whether a group belongs in the caller's lists.
+    /// Returns whether the caller may see a group in list responses.
     pub(super) fn lists_group(&self, group: &str) -> bool {
         self.principal.monitors_group(group)
     }
 
-    /// Returns whether a transactional id belongs in the caller's lists.
+    /// Returns whether the caller may see a transactional id in list responses.
     pub(super) fn lists_transaction(&self, id: &str) -> bool {
         let holds =
             |permission: &Permission| self.principal.holds(*permission, What::Transaction(id));

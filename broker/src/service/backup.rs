@@ -25,7 +25,8 @@ const COMMIT_WAIT: Duration = Duration::from_secs(20);
 /// How long another broker may take to respond.
 const FORWARD_WAIT: Duration = Duration::from_secs(25);
 
-/// How long an export waits for a new leader to commit what its predecessor acknowledged.
+/// How long an export waits for a new leader to commit the records that the previous leader
+/// acknowledged.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the change that records a successful backup at this broker's time.
@@ -54,8 +55,8 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.user_topic(cx, name).await
 }
 
-/// Returns whether a topic's entries belong in the caller's page. Checking `sees` first avoids
-/// logging denials for other teams' topics.
+/// Returns whether a topic's entries may be included in the caller's export. `sees` is checked
+/// first, so that no denials are logged for topics that the caller cannot even see.
 fn may_read(who: &Principal, topic: &str) -> bool {
     who.sees(topic) && who.may(Action::Read, What::Topic(topic)).is_ok()
 }
@@ -120,9 +121,9 @@ fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<Rep
     })
 }
 
-/// Like [`local_view`], but first waits until all acknowledged records are readable. The wait is
-/// bounded, because a partition with too few replicas never reaches that state and must still be
-/// exported.
+/// Like [`local_view`], but first waits until all acknowledged records are readable. The wait has a
+/// timeout, because in a partition with too few replicas they never become readable, and that
+/// partition must still be exported.
 async fn settled_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
     if let Some(mut view) = service.broker.view(partition) {
         let acked_end = view.borrow().acked_end;

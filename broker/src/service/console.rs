@@ -83,8 +83,8 @@ impl Service {
         })
     }
 
-    /// Returns the provider's URL for the browser, and the attempt that the browser must bring
-    /// back.
+    /// Starts a login. Returns the provider's URL to send the browser to, and the encoded login
+    /// attempt, which the browser must present to finish the login.
     pub(crate) fn start_login(
         &self,
         provider: &str,

@@ -52,11 +52,12 @@ impl Service {
             .filter(|leader| *leader != self.id || !self.is_stale(partition))
     }
 
-    /// Checks that a client of these partitions should stay with this broker.
+    /// Checks that a client of these partitions may keep using this broker, which may be cut off.
     ///
     /// # Errors
-    /// 503. The connection then closes after its responses, because a load balancer chooses a
-    ///      broker per connection.
+    /// Fails with 503 if the client should use another broker. The connection is then closed once
+    /// its pending responses are sent, because a load balancer chooses a broker only for a new
+    /// connection.
     pub(crate) fn require_contact(
         &self,
         cx: &Context,
@@ -97,7 +98,7 @@ impl Service {
         detached.turns_away(partitions)
     }
 
-    /// Completes when [`Service::has_lost_coordinators`] has this value.
+    /// Waits until [`Service::has_lost_coordinators`] returns `is_lost`.
     pub(crate) async fn await_lost_coordinators(&self, is_lost: bool) {
         let mut changes = self.broker.ends().detached().subscribe();
         while self.has_lost_coordinators() != is_lost {

@@ -12,7 +12,7 @@ pub(crate) const PEER: &str = "peer";
 /// The context of work that the brokers do for themselves.
 pub(crate) static SYSTEM: Context = Context::new(Principal::System, "internal", None);
 
-/// What every operation knows about its caller.
+/// Information about the caller, which is passed to every operation.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) principal: Principal,

@@ -19,8 +19,9 @@ use tokio::time::Instant;
 /// How long the creation of a dead-letter topic may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If `name`, which was not found, is the default dead-letter topic of an existing topic, creates
-/// and returns it. A worker may wait on that topic before the first record is dead-lettered.
+/// Handles a topic `name` that was not found. If it is the default dead-letter topic of an existing
+/// topic, creates it and returns it. This lets a worker wait on a dead-letter topic before the
+/// first record is dead-lettered.
 ///
 /// # Errors
 /// Returns `missing` for any other name.
@@ -29,7 +30,8 @@ pub(crate) async fn expected(
     name: &str,
     missing: ServiceError,
 ) -> ServiceResult<Topic> {
-    // Dead letters are never dead-lettered again, so a dead-letter topic has none of its own.
+    // Dead letters are never dead-lettered again, so a dead-letter topic does not get a dead-letter
+    // topic of its own.
     let Some(of) = name
         .strip_suffix(DEAD_LETTERS)
         .filter(|of| !of.ends_with(DEAD_LETTERS))
@@ -117,9 +119,10 @@ pub(super) fn may_redirect(
 /// Checks that a group's dead letters may be written now. `principal` is the caller that configured
 /// the dead-letter topic `named`.
 ///
-/// Every worker may append to `<topic>.dead`. Any other topic needs the principal's grants, and so
-/// does a compacted one, where a dead letter would replace the record with the same key. Settings
-/// from 0.2.0, or from when authentication was off, have no principal.
+/// Writing to the default topic `<topic>.dead` needs no grant. Writing to any other topic needs the
+/// principal's grants. So does writing to a compacted default topic, because a dead letter would
+/// replace the record with the same key there. Settings that were stored by release 0.2.0, or while
+/// authentication was off, have no principal.
 pub(crate) fn authorize(
     service: &Service,
     topic: &TopicName,
@@ -201,8 +204,8 @@ pub(super) fn work_status(
     Some(status)
 }
 
-/// Returns why a quota keeps a queue's dead-letter topic from being written or created, if one
-/// does.
+/// If a quota prevents a queue's dead-letter topic from being written or created, returns a message
+/// that explains why.
 fn over_quota(service: &Service, image: &Image, working_on: &WorkingOn) -> Option<String> {
     let source = image.topics.get(&working_on.topic)?;
     let to = match &working_on.settings.dead_letter_topic {

@@ -1,8 +1,8 @@
-//! Finding out whether a publish's idempotency key was used before, in any partition of its topic.
+//! Checks whether the idempotency key of a publish was used before, in any partition of its topic.
 //!
-//! The leader of a partition decides whether it appends. This search comes first because the
-//! earlier request may have gone to other partitions: with other record keys, with or without a
-//! delay, or before partitions were added.
+//! The final decision whether to append is made by each partition's leader. This search runs before
+//! that, because the earlier request may have gone to other partitions. It may have had other
+//! record keys or a different delay setting, or have been sent before partitions were added.
 
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
@@ -25,13 +25,14 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A broker's record of a key's use, and the newest metadata version that it may have used to
-/// decide which of its replicas are in sync.
+/// The result of one broker's search: the earlier use of the key, if any, and a metadata version.
+/// That version is the newest that the broker may have used to decide which of its replicas are in
+/// sync.
 pub(super) type KeyReport = (Option<KeyUse>, At);
 
 impl Service {
-    /// Returns the claim that the batches of a request carry. `describe` adds the request to its
-    /// fingerprint.
+    /// Claims an idempotency key, and returns the claim to attach to the request's batches.
+    /// `describe` adds the request's contents to its fingerprint.
     ///
     /// # Errors
     /// 401 or 403; 422 if the key was used for another request, or the cluster is below the feature
@@ -96,7 +97,9 @@ impl Service {
                     .leader
                     .is_some_and(|leader| delays.iter().all(|other| other.isr.contains(&leader)))
             {
-                // The leader sees everything that a search would.
+                // No search is needed. The leader of the topic's only partition is an in-sync
+                // replica of every partition that could hold the key, so its own check on append is
+                // enough.
                 return Ok(None);
             }
             let logs = if is_delayed {
@@ -119,8 +122,9 @@ impl Service {
         }
     }
 
-    /// Searches the `required` partitions, which may hold this same request, and those of the
-    /// `others` that are online.
+    /// Searches partitions for an earlier use of `key`. Every partition in `required` must be
+    /// searched, because it may hold an earlier attempt of this same request. The partitions in
+    /// `others` are searched only if they are online.
     async fn search(
         &self,
         image: &Image,
@@ -145,7 +149,8 @@ impl Service {
             return Ok(Some(found));
         }
         for report in reports {
-            // According to newer metadata, that broker may no longer be in sync.
+            // If the broker used newer metadata, it may no longer be in sync for a partition that
+            // it was meant to search, so its empty result cannot be trusted.
             if report?.1 != image.at {
                 return Err(unavailable("the cluster's metadata is changing"));
             }

@@ -34,7 +34,8 @@ const CANCEL_ALL: &str = "topic.cancel_delayed";
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 /// The delay between attempts of a query.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a cancellation of many records keeps starting new commits.
+/// The time limit for cancelling many records, which takes several commits. No new commit is
+/// started after it.
 const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
 /// One page of a topic's pending records.
@@ -126,7 +127,8 @@ impl Service {
         })
     }
 
-    /// Reads the publishes of a page, except those that are no longer pending.
+    /// Reads the delayed publishes that `plan` selected for a page, skipping those that are no
+    /// longer pending.
     async fn read_planned(
         &self,
         sources: &[TopicPartition],

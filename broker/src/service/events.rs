@@ -49,8 +49,9 @@ fn missed(page: &EventPage, after: u64) -> bool {
 }
 
 impl Service {
-    /// Returns the events after `from`, or the newest ones, and the position after them. If some
-    /// were missed, the list is empty, has `reset` set, and ends at the newest event.
+    /// Returns the events after `from`, or the newest events if `from` is `None`. Also returns the
+    /// position from which to continue. If the reader has missed events, the list is empty and has
+    /// `reset` set, and the position is after the newest event.
     ///
     /// # Errors
     /// 401 or 403; 500 if the events cannot be read.

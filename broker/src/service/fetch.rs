@@ -51,8 +51,8 @@ pub(crate) struct Cursor {
     pub(crate) committed: i64,
     /// The approximate size limit for this partition. It never prevents reading the first batch.
     pub(crate) bytes_max: usize,
-    /// The leader epoch that an exact reader expects. In any other epoch, the reader gets only
-    /// watermarks.
+    /// The leader epoch that an exact reader (one that gets batches as they are stored, such as a
+    /// Kafka client) expects. In any other epoch, the reader gets only watermarks.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -87,11 +87,11 @@ pub(crate) struct Reading<'a> {
     pub(crate) cx: &'a Context,
     /// The group on whose behalf the caller reads.
     pub(crate) group: Option<&'a GroupId>,
-    /// Whether to check with the leader for just-acknowledged records when the read reaches a
-    /// follower's end.
+    /// Whether a read that reaches the end of a follower's replica first asks the leader for its
+    /// end, so that the read includes records that were just acknowledged.
     pub(crate) newest: bool,
-    /// Whether only the local replica may serve the read, unless it is corrupt and the reader is
-    /// exact.
+    /// Whether only the local replica may serve the read. As an exception, an `exact` read falls
+    /// back to other replicas if the local one is corrupt.
     pub(crate) only_here: bool,
     /// See [`Fetch::exact`]. The partitions are read in the order given.
     pub(crate) exact: bool,
@@ -166,7 +166,8 @@ impl<'a> Reading<'a> {
                 .service
                 .has_readable(cursor.at, cursor.from, self.isolation)
         {
-            // Fall back to other replicas, because a Kafka client would only retry at this broker.
+            // The local replica is corrupt. Fall back to other replicas, because a Kafka client
+            // would only keep retrying at this broker.
             candidates(image, entry, me, Some(me), self.sticky)
         } else if self.only_here {
             vec![me]
@@ -189,8 +190,8 @@ impl<'a> Reading<'a> {
 }
 
 impl Service {
-    /// Returns the memory to reserve for a read of these partitions: the size of their largest
-    /// batch.
+    /// Returns the memory to reserve for a read of these partitions, which is the largest batch
+    /// size that their topics allow.
     pub(crate) fn read_bytes(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> usize {
         let Some(image) = self.broker.image() else {
             return READ_BYTES;
@@ -300,7 +301,8 @@ pub(crate) fn candidates(
 ) -> Vec<BrokerId> {
     let preferred =
         prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id)));
-    // A replica that is still catching up would make its readers wait for records that others have.
+    // Use the local replica only if it is in sync. A replica that is still catching up would make
+    // readers wait for records that other replicas already have.
     let here = entry.isr.contains(&me).then_some(me);
     let mut others: Vec<BrokerId> = entry
         .isr

@@ -211,8 +211,8 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     }
 }
 
-/// Rejects a commit of an offset that does not exist yet. The group would skip the records that are
-/// later published up to that offset.
+/// Rejects a commit of an offset that does not exist yet. After such a commit, the group would skip
+/// the records that are later published up to that offset.
 async fn check_end(
     service: &Service,
     topic: &Topic,

@@ -9,7 +9,8 @@ use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request waits for a feature level that it is the first to need.
+/// How long a request waits for the cluster to raise its feature level, when the request is the
+/// first to need that level.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 impl Service {
@@ -20,7 +21,8 @@ impl Service {
             let is_decided = |image: &Image| {
                 image.feature_level >= level || older_broker(image, level).is_some()
             };
-            // Boxed, because publishes contain this future and almost never wait.
+            // Box this future. Otherwise it would enlarge the future of every publish, although
+            // publishes almost never wait here.
             Box::pin(self.image_where(deadline.min(Instant::now() + LEVEL_WAIT), is_decided)).await;
         }
         self.reaches(level)
@@ -52,8 +54,8 @@ impl Service {
     }
 }
 
-/// Checks that all brokers can serve a request that stores nothing. It does not raise the level,
-/// which would prevent a rollback.
+/// Checks that all running brokers support `level`, for a request that stores nothing. The
+/// cluster's feature level is not raised, because that would prevent a rollback.
 ///
 /// # Errors
 /// `UNSUPPORTED` while an older broker runs.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long new attempts are started while a leader changes or an index catches up.
+/// How long a lookup is retried while a leader changes or a key index catches up.
 const RETRY_FOR: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a leader may take to confirm its leadership and update its indexes.
@@ -177,7 +177,8 @@ impl Service {
         partitions: &[u32],
         key: &Arc<[u8]>,
     ) -> ServiceResult<Option<Located>> {
-        // A caller that does not know all partitions would miss the key's newest record.
+        // Reject the lookup if the requesting broker knows fewer partitions than this one, because
+        // it could miss the key's newest record.
         let known = Topic::of(&*self.image().await?, topic);
         if !known.is_some_and(|known| {
             known.entry.config.compact && known.partitions() <= partition_count
@@ -214,8 +215,8 @@ impl Service {
             let view = views.borrow();
             (view.leader_epoch, view.acked_end)
         };
-        // The high watermark of a replaced leader, and initially that of a new leader, can be below
-        // the acknowledged records.
+        // Confirm leadership, and wait for the high watermark to cover all acknowledged records. It
+        // can be lower on a leader that has been replaced, and at first on a new leader.
         let is_complete = |view: &ReplicaView| {
             view.role == Role::Leader
                 && view.leader_epoch == epoch

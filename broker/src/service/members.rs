@@ -56,9 +56,9 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    /// Converts the error for a member that is unknown to this broker, in a group where the
-    /// coordinator assigns partitions, into a request to rejoin. The member keeps its partitions by
-    /// rejoining.
+    /// Converts `GroupError::Polls` into a request to rejoin. That error occurs when this broker
+    /// does not know a member of a group whose coordinator assigns the partitions. By rejoining,
+    /// the member keeps its partitions.
     pub(crate) fn rejoin_if_assigned_to(self) -> Self {
         match self {
             Self::Member(MemberError::Coordinator(GroupError::Polls)) => MemberError::Rejoin.into(),
@@ -119,7 +119,8 @@ impl Service {
         }
         cx.may_find_group(name)
             .map_err(forbidden_as(Refused::Forbidden))?;
-        // The group's own requests report an invalid name.
+        // An invalid group name is not an error here. The client gets that error from its later
+        // requests for the group.
         Ok(id.ok().and_then(|group| self.coordinator_of(group)))
     }
 
@@ -175,8 +176,8 @@ impl Service {
         }
     }
 
-    /// Joins the topics that exist, lets the coordinator assign their partitions, and returns the
-    /// member's new generation.
+    /// Subscribes a member to those of its topics that exist, lets the coordinator assign their
+    /// partitions, and returns the member's new generation.
     pub(crate) async fn join(
         &self,
         cx: &Context,
@@ -251,8 +252,8 @@ impl Service {
                 generation,
             })
             .await?;
-        // The group has no leader member that would notice a new topic, so the broker checks for
-        // one.
+        // In Kafka, the group's leader member notices when a subscribed topic is created. This
+        // group has no leader member, so the broker checks instead.
         let has_appeared = missing
             .iter()
             .any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
@@ -273,7 +274,8 @@ impl Service {
                 .coordinate(cx, &member.group, Operation::Leave(id.1.clone()))
                 .await
             {
-                // The coordinator does not know a member whose topics are all missing.
+                // If none of a member's topics exist, only this broker knows the member, so
+                // `UnknownMember` from the coordinator is not an error.
                 Ok(_)
                 | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
                     if is_known_here => {}
@@ -284,8 +286,7 @@ impl Service {
         Ok(())
     }
 
-    /// Commits the next offsets of partitions, and returns one result for each. In a transaction
-    /// they stay pending until it ends.
+    /// Commits the next offsets of partitions, and returns one result for each.
     pub(crate) async fn commit_all(
         &self,
         cx: &Context,
@@ -295,8 +296,9 @@ impl Service {
         self.commit_with(cx, member, offsets, None, true).await
     }
 
-    /// Like [`Service::commit_all`], optionally in a verified transaction. If `forward` is false,
-    /// only a coordinator on this broker is used.
+    /// Like [`Service::commit_all`], optionally in a verified transaction. Offsets that are
+    /// committed in a transaction stay pending until it ends. If `forward` is false, only a
+    /// coordinator on this broker is used.
     pub(super) async fn commit_with(
         &self,
         cx: &Context,

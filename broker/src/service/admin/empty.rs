@@ -30,8 +30,8 @@ pub(super) async fn empty(
     let (id, entry) = image
         .topic_by_name(name)
         .ok_or_else(|| topic_not_found(name.as_str()))?;
-    // Check delayed records first. One that becomes due in the meantime is in its partition before
-    // it stops counting as pending.
+    // Check delayed records first. A record that becomes due in the meantime is appended to its
+    // partition before it stops counting as pending, so one of the two checks sees it.
     require_no_delayed(service, image, id, entry).await?;
     let leaders: BTreeSet<_> = entry
         .partitions
@@ -133,7 +133,8 @@ async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) 
         .await
     {
         Ok(answer) => serde_json::from_slice(&answer).ok()?,
-        // An older broker cannot count them, and deletions must keep working during an upgrade.
+        // An older broker cannot count delayed records. Assume that there are none, so that
+        // deletions keep working during an upgrade.
         Err(LinkError::Older) => Some(0),
         Err(LinkError::NotSent | LinkError::NoAnswer) => None,
     }

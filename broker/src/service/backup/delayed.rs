@@ -108,7 +108,8 @@ pub(crate) async fn import(
         .await
     {
         Ok(_) => {}
-        // Sequences are contiguous: if later ones are stored, these are too.
+        // Treat these errors as success. A producer's sequence numbers have no gaps, so if later
+        // records are stored, these records are too.
         Err(error) if error.code() == ErrorCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => return Err(retriable(error).partition(to.partition)),

@@ -51,7 +51,8 @@ pub(crate) async fn export(
     Ok(page)
 }
 
-/// Replays the committed log, so that a large export does not hold up the coordinator.
+/// Rebuilds the progress of a partition's groups by replaying its committed log. The coordinator is
+/// not queried, so that a large export does not block it.
 async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult<Vec<Progress>> {
     let view = settled_view(service, partition).await?;
     let (mut groups, mut next, now_ms) =
@@ -84,7 +85,7 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
     }))
 }
 
-/// Moves a group or consumer forward to exported progress.
+/// Imports exported progress, which advances a group or consumer to that position.
 pub(crate) async fn import(
     service: &Service,
     cx: &Context,

@@ -14,7 +14,8 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long the partition's task may take to accept a request, and again to respond.
+/// The timeout for the partition's task to accept a request. The same timeout then applies to its
+/// response.
 pub(super) const TASK_WAIT: Duration = Duration::from_secs(7);
 
 impl Service {
@@ -34,7 +35,8 @@ impl Service {
             .online_view(source)
             .filter(|view| view.role == Role::Leader);
         let led = (source, view.ok_or_else(no_leader)?.leader_epoch);
-        // A deposed leader lacks the records that its successor has acknowledged.
+        // Confirm leadership first, because a replaced leader lacks the records that the new leader
+        // has acknowledged.
         if !self.broker.leads(source, led.1).await {
             return Err(no_leader());
         }
@@ -81,8 +83,8 @@ impl Service {
             .await?;
         let (origins, offsets): (Vec<_>, Vec<_>) =
             located.ok_or_else(no_leader)?.into_iter().unzip();
-        // The read fails if records were delivered and trimmed in the meantime. The next attempt no
-        // longer locates those records.
+        // The read fails if some of the records were delivered and trimmed in the meantime. A retry
+        // then omits those records, because they are no longer pending.
         let waiting = read(&self.broker, led.0, &offsets).await;
         let waiting = waiting
             .ok_or_else(|| unavailable("the delayed records cannot be read now; try again"))?;

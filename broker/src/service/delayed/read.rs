@@ -21,7 +21,8 @@ pub(crate) async fn read(
     let mut found = BTreeMap::new();
     let mut sorted = offsets.to_vec();
     sorted.sort_unstable();
-    // A batch can hold offsets of several runs, and is read once.
+    // Nearby offsets are read together as a run. `at` carries over from one run to the next, so
+    // that a batch that spans several runs is read only once.
     let mut at = 0;
     for run in sorted.chunk_by(|one, next| next - one <= HOLE_MAX) {
         let end = run.last()? + 1;

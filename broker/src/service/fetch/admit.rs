@@ -7,17 +7,17 @@ use tokio::time::Instant;
 
 impl Reading<'_> {
     /// Returns a page or an error for every cursor. Returns as soon as any cursor has records, or
-    /// at `until`, or when this broker stops. A reader that would still be over its rate at `until`
-    /// gets 429, or only watermarks if it is exact.
+    /// at `until`, or when this broker stops. If the reader's tenant would still be over its read
+    /// quota at `until`, the reader gets 429. An `exact` reader gets only watermarks instead.
     ///
-    /// Whole batches are counted against the rate here. A caller that delivers single records
-    /// charges those that fit its response.
+    /// If the reader receives whole batches, they are charged to the quota here. Otherwise the
+    /// caller must charge the records that fit into its response.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
-        // A caller without a grant gets an authorization error, and learns nothing about the
-        // topic's tenant.
+        // Check the quota only for authorized callers. Other callers must get an authorization
+        // error, and learn nothing about the topic's tenant.
         let may_read = || {
             self.topics
                 .iter()

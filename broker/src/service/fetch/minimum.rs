@@ -1,5 +1,5 @@
-//! Waiting until a response would have a minimum size. Replicas only count bytes meanwhile, so the
-//! wait holds no memory.
+//! Waits until enough data is available for a response of a minimum size. During the wait, replicas
+//! count bytes but return no records, so no memory is reserved.
 
 use super::rotation::{SLICE, Slot};
 use super::{Cursor, NETWORK_GRACE, Reading};

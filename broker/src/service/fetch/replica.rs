@@ -146,7 +146,8 @@ impl Service {
         page: &mut Page,
         (records, bytes): (u64, usize),
     ) -> ServiceResult<()> {
-        // A view knows the outcome of transactions only below its own end.
+        // A replica view knows the outcome of transactions only below its own readable end, so it
+        // must reach at least as far as the page.
         let view = self
             .broker
             .online_view(at)
@@ -169,7 +170,8 @@ impl Service {
         page: &mut Page,
         (records, bytes): (u64, usize),
     ) -> Result<(), StoreError> {
-        // Offsets count records, so that no more batches are read than a response can hold.
+        // Each record has its own offset, so limiting the offset range to `records` avoids reading
+        // more batches than the response can hold.
         let (store, end) = (
             &self.broker.inner.store,
             page.from.saturating_add(records).min(page.readable_end),
@@ -190,7 +192,7 @@ impl Service {
     }
 
     /// Fills a page with batches as they are stored. Batches that compaction has emptied are
-    /// omitted, because some clients never get past one.
+    /// omitted, because some clients get stuck on an empty batch.
     async fn read_stored(
         &self,
         at: TopicPartition,

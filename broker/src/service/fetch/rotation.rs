@@ -1,9 +1,9 @@
-//! Filling one response from a reader's partitions, without reading more than it holds.
+//! Fills one response from a reader's partitions, without reading more than fits into it.
 //!
 //! The watermarks of all partitions are probed first, which needs no memory. Then memory is
 //! reserved, and the partitions that have records are read in rotation until the response is full.
-//! A batch that does not fit is cached for the reader's next request. Each step takes one request
-//! per broker, however many partitions it serves.
+//! A batch that does not fit is cached for the reader's next request. Each step sends one request
+//! per broker, regardless of how many partitions that broker serves.
 
 mod stale;
 
@@ -64,11 +64,11 @@ pub(super) struct Slot {
     is_exhausted: bool,
     /// Whether waiting can no longer change the page or the error.
     is_final: bool,
-    /// A read found no records below this offset, because compaction removed them. It is 0 if no
-    /// read came back empty.
+    /// The offset below which a read found no records, because compaction had removed them. It is 0
+    /// if no read has come back empty.
     empty_below: Offset,
-    /// The order in which records were last added to this slot, within the response. It is 0 if
-    /// none were added.
+    /// This slot's position in the response. Slots are ordered by when records were last added to
+    /// them. It is 0 if none were added.
     rank: usize,
 }
 
@@ -153,7 +153,8 @@ impl Space {
         }
         match &mut slot.page {
             Some(page) if !page.batches.is_empty() => {
-                // Replicas that were compacted differently split their batches differently.
+                // Drop a page that overlaps the records read so far. That can happen because
+                // replicas that were compacted differently have different batch boundaries.
                 if more
                     .batches
                     .first()
@@ -272,8 +273,9 @@ impl Reading<'_> {
                     give_up.min(now + RETRY_PAUSE),
                 ),
             };
-            // Only an exact reader gets a separate result for each partition, so only it returns
-            // early when just some are final.
+            // A slot is final when waiting can't change its result. An exact reader gets a separate
+            // result for each partition, so it returns as soon as any slot is final. For other
+            // readers, all slots must be final.
             let finals = slots.iter().filter(|slot| slot.is_final).count();
             if is_over
                 || self.service.is_stopping()
@@ -307,8 +309,8 @@ impl Reading<'_> {
             .await
     }
 
-    /// Fails the partitions that the caller may not, or may no longer, read, and those of deleted
-    /// topics.
+    /// Fails the slots of topics that were deleted, or that the caller is not authorized to read.
+    /// Grants may have changed since the last check.
     pub(super) fn authorize(&self, slots: &mut [Slot]) {
         let image = self.service.broker.image();
         let refusal = |topic: &Topic| {
@@ -371,8 +373,8 @@ impl Reading<'_> {
             return tokio::time::sleep_until(until).await;
         }
         while let Some((fetched, share)) = waits.next().await {
-            // A stopping broker gives up its replicas, which must not look like a failure to a
-            // waiting reader.
+            // A stopping broker gives up its replicas. Ignore the resulting errors, so that a
+            // waiting reader does not see a failure.
             if self.service.is_stopping() {
                 return;
             }
@@ -396,7 +398,8 @@ impl Reading<'_> {
             let before = slot.page.take();
             match result {
                 Ok(mut page) => {
-                    // Only a read moves a reader past offsets without records.
+                    // Keep the reader's position. Only an actual read, not a watermark update, may
+                    // move it past offsets that have no records.
                     if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
                         page.from = before.from;
                     }
@@ -486,7 +489,9 @@ impl Reading<'_> {
             match result {
                 Ok(more) => {
                     let (records, bytes) = more.size();
-                    // Records are larger in JSON than in a batch.
+                    // Cache the last batch if the reader may consume only part of it. The size
+                    // check uses half of the remaining space, because records are larger in JSON
+                    // than in a batch.
                     if !self.whole_batches && (records > space.records || bytes > space.bytes / 2) {
                         self.service.pages.keep_last_batch(slot.cursor.at, &more);
                     }
@@ -502,8 +507,8 @@ impl Reading<'_> {
         failed
     }
 
-    /// Groups the selected slots by the best replica that has not failed, in the order of their
-    /// first slots.
+    /// Groups the selected slots by the replica to read from, which is the best one that has not
+    /// failed. The groups are ordered by their first slot.
     fn shares(
         &self,
         slots: &mut [Slot],
@@ -540,7 +545,8 @@ impl Reading<'_> {
         let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
-            // An exact reader that is restricted to this broker finds the leader itself.
+            // Do not retry for an exact reader that is restricted to this broker. That client looks
+            // up the leader itself.
             slot.is_final = self.exact && (self.only_here || error.0.status != 503);
             slot.is_exhausted = true;
         }

@@ -26,8 +26,8 @@ pub(crate) async fn total(
         Err(error) if error.code() == ErrorCode::GroupNotFound => GroupDescription::default(),
         described => described?,
     };
-    // The ends are read after the group's progress, so that work in between cannot hide new
-    // records.
+    // Read the end offsets after the group's progress. In the opposite order, progress made between
+    // the two reads could hide newly published records.
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
         topic: topic.id,
         partition,

@@ -4,9 +4,11 @@
 use super::{Reading, Slot};
 
 impl Reading<'_> {
-    /// Fails the partitions that returned no records, and that may have some elsewhere.
+    /// Fails the partitions for which this broker found no records, if other brokers may have newer
+    /// ones.
     pub(super) fn refuse_stale(&self, slots: &mut [Slot]) {
-        // A local reader asks for the contents of this replica, not of the partition.
+        // A client that explicitly reads the local replica wants that replica's contents, even if
+        // they are stale.
         let is_local = self.only_here && !self.exact;
         if is_local || !self.service.is_detached() {
             return;
