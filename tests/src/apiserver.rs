@@ -32,8 +32,8 @@ const SCRIPT: &str = "PUBSUB_TEST_CONTROL_PLANE";
 pub struct ApiServer {
     kubeconfig: PathBuf,
     dir: PathBuf,
-    /// Stops the server when this process exits. `Drop` cannot do that, because the server is held
-    /// in a static.
+    /// A helper shell that stops the server when this process exits. `Drop` cannot do that, because
+    /// the server is held in a static.
     _end: Child,
 }
 
@@ -127,8 +127,8 @@ impl ApiServer {
                 .context("list")
         })
         .await;
-        // API discovery lists new resources later than they are served, and kubectl caches the list
-        // for hours.
+        // Wait for API discovery too. It lists a new resource only some time after the resource is
+        // served, and kubectl would cache an incomplete list for hours.
         eventually("kubectl knows all kinds", TOPIC_DEADLINE, async || {
             let listed = self
                 .kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"])
@@ -425,8 +425,8 @@ impl Operator {
     /// If the operator cannot be started.
     pub fn start(space: &Space, name: &str, brokers: &[String], extra: &[(&str, &str)]) -> Self {
         let port = ports::free().port();
-        // Use a unique directory, because it is removed with the process, and another operator may
-        // have the same name.
+        // Use a unique directory, because it is removed when the operator stops, and another
+        // operator may have the same name.
         let dir = space.server.dir().join(crate::cluster::topic::unique(name));
         std::fs::create_dir_all(&dir).expect("a directory for the operator");
         let watchdog: Arc<Watchdog> = Watchdog::start(&dir).expect("the watchdog starts");

@@ -1,4 +1,4 @@
-//! Brokers under test, wherever they run.
+//! An interface to the brokers under test that does not depend on where they run.
 
 use std::fmt::Debug;
 

@@ -28,7 +28,8 @@ use volume::Volume;
 
 /// The secret that all processes of a test cluster share.
 pub const SECRET: &str = "loopback-cluster-secret-for-tests-only";
-/// The variable with which brokers flush, roll and rewrite their segments constantly.
+/// An environment variable and value that make segments tiny, so that brokers flush, roll and
+/// rewrite them constantly.
 pub const SMALL_SEGMENTS: (&str, &str) = ("PUBSUB_TEST_SEGMENT_BYTES", "131072");
 /// How long a cluster may take to become ready, at a timeout scale of 1.
 pub const READY_DEADLINE: Duration = Duration::from_secs(30);
@@ -404,7 +405,8 @@ impl Cluster {
         log_tail(&self.place(id).log, 0, usize::MAX)
     }
 
-    /// Makes [`Cluster::log`] and the report of a failure start here.
+    /// Marks the current end of each log. [`Cluster::log`] and the logs printed after a failure
+    /// then start at this mark.
     pub fn mark_logs(&self) {
         for broker in self.lock().values_mut() {
             broker.log_from =

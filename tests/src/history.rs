@@ -102,7 +102,7 @@ pub struct Publish {
     pub tries: u32,
     /// Sequence number of the first value, if it was published under a producer id.
     pub sequence: Option<u64>,
-    /// The offset of the first value.
+    /// The outcome. If the publish was acknowledged, it holds the offset of the first value.
     pub outcome: Outcome<u64>,
 }
 
@@ -189,7 +189,8 @@ pub enum Change {
     Create,
     /// Deletes it.
     Delete,
-    /// Writes a number into its settings.
+    /// Stores a number in the topic's `owner` setting, so that the final state shows whether the
+    /// change was applied.
     Mark(u64),
     /// Adds a replica on a broker.
     AddReplica(u32),
@@ -215,8 +216,8 @@ pub struct Fault {
     pub what: String,
     /// When it began.
     pub at: Ms,
-    /// The kind under which the fault's cost is aggregated, such as `kill -9 leader`. `None` if its
-    /// cost is not measured.
+    /// The kind under which the pauses caused by the fault are aggregated, such as
+    /// `kill -9 leader`. `None` if they are not measured.
     pub kind: Option<String>,
 }
 
@@ -237,7 +238,8 @@ pub struct History {
     pub changes: Vec<AdminChange>,
     /// Brokers that were permanently drained.
     pub drained: BTreeSet<u32>,
-    /// Controller epochs, each with a broker that claimed to be its controller.
+    /// Controller epochs, each paired with a broker that claimed to be the controller in that
+    /// epoch.
     pub claims: BTreeSet<(u64, u32)>,
     /// In order of time.
     pub faults: Vec<Fault>,
@@ -275,8 +277,8 @@ impl History {
         acked.map(|publish| publish.values.len()).sum()
     }
 
-    /// Records values that the test published and checked on its own, as publishes with an unknown
-    /// outcome.
+    /// Adds values that a test published and checked itself, outside the workload. They are
+    /// recorded as publishes with an unknown outcome.
     pub fn adopt(&mut self, place: &Place, values: &[&str]) {
         for value in values {
             self.publishes.push(Publish {

@@ -75,7 +75,8 @@ fn laws<M: Model>(model: &M) -> Vec<Property<M>> {
 /// Runs random walks with a fixed seed, for `steps_max` steps in total and at most `depth` steps
 /// per walk.
 ///
-/// stateright's own random search can't rebuild the paths that it finds in these models.
+/// The random search of the `stateright` crate is not used, because it cannot reconstruct the paths
+/// that it finds in these models.
 pub fn walks<M>(model: &M, steps_max: u64, depth: u32) -> Outcome
 where
     M: Model,

@@ -1,5 +1,5 @@
-//! Runs every check of the models, or those named; `--trace NAME` prints how one rule set is
-//! refuted.
+//! Runs all checks of the models, or only the checks named on the command line. `--trace NAME`
+//! prints the steps that violate a property in one check.
 #![allow(clippy::print_stdout)]
 
 use pubsub_model::checks::{self, Check};

@@ -61,7 +61,8 @@ impl Replication {
         self.rule == rule
     }
 
-    /// Moves the high watermark to the lowest match of the maximal ISR.
+    /// Advances the high watermark to the lowest offset that all in-sync replicas have matched.
+    /// Replicas whose addition to the ISR is pending count as in sync.
     fn advance(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
         let Some(leading) = &replica.leading else {
@@ -197,8 +198,8 @@ impl Replication {
         Some(())
     }
 
-    /// The controller registers a process. The process never resumes leading in its old epoch, and
-    /// a wiped volume leaves the ISR.
+    /// The controller registers a broker's new process. The process never resumes leading in its
+    /// old epoch, and a broker whose volume was wiped is removed from the ISR.
     fn register(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
         let entry = &mut state.entry;

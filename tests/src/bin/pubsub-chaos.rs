@@ -14,29 +14,32 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Breaks clusters of real processes on this machine by named schedules, and checks that they kept their promises.
+/// Injects faults into clusters of real processes on this machine, following named schedules, and
+/// checks that the clusters keep their guarantees.
 #[derive(Debug, Parser)]
 #[command(name = "pubsub-chaos", version)]
 struct Args {
-    /// Begin runs until this time is over, e.g. 90s or 20m. Schedules named are each run once at least.
+    /// Keep starting new runs for this long, for example 90s or 20m. Each schedule given with
+    /// --schedule runs at least once.
     #[arg(long, default_value = "20m", value_parser = duration)]
     duration: Duration,
-    /// What chance decides is decided by this.
+    /// Seed for all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Only these schedules, comma-separated [default: all but kill-each-role].
     #[arg(long, value_delimiter = ',')]
     schedule: Vec<String>,
-    /// Readers on each broker that read everything again and again.
+    /// Number of readers per broker that repeatedly read all records.
     #[arg(long, default_value_t = 2)]
     long_readers: usize,
-    /// How often kill-each-role kills each role, by each signal.
+    /// How many times the schedule kill-each-role kills each role with each signal.
     #[arg(long, default_value_t = 50)]
     times: usize,
     /// Directory for the report, in Markdown and JSON.
     #[arg(long, default_value = "target/reports")]
     report: PathBuf,
-    /// Directory for data and logs of runs that broke a rule [default: pubsub-chaos among temporary files].
+    /// Directory for the data and logs of runs with violations. Defaults to pubsub-chaos in the
+    /// system's temporary directory.
     #[arg(long)]
     keep: Option<PathBuf>,
     /// Directory in which scripts/kafka-clients.sh has installed clients, for `matrix` and `soak` [default: only the CLI runs].
@@ -54,11 +57,12 @@ enum Instead {
         /// Only the cells whose name contains one of these, comma-separated.
         #[arg(long, value_delimiter = ',', default_value = "")]
         cells: Vec<String>,
-        /// Only this part of them. All shards need the same seed.
+        /// Run only one shard of the cells, such as 2/6 for the second of six. All shards need the
+        /// same seed.
         #[arg(long, default_value = "1/1", value_parser = shard)]
         shard: (usize, usize),
     },
-    /// Slow all brokers down for the duration.
+    /// Slow down all brokers for the time given by --duration.
     Soak { kind: Soak },
 }
 

@@ -1,9 +1,9 @@
-//! Measures how much a tenant that offers ten times its publish quota slows another tenant's
-//! publishes.
+//! Measures how much a noisy tenant, which sends ten times its publish quota, slows down the
+//! publishes of a quiet tenant.
 //!
-//! Three brokers run with authentication. In each round, the quiet tenant publishes over both
-//! protocols: alone, beside noise over HTTP, and beside noise over Kafka's protocol. The noisy
-//! tenant ignores `Retry-After` and throttle times.
+//! Three brokers run with authentication. In each round, the quiet tenant publishes over both HTTP
+//! and Kafka's protocol, in three phases: alone, while the noisy tenant uses HTTP, and while the
+//! noisy tenant uses Kafka's protocol. The noisy tenant ignores `Retry-After` and throttle times.
 
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 
@@ -32,17 +32,19 @@ const NOISY_QUEUE: usize = 64;
 const QUIET_RECORD_BYTES: usize = 1 << 10;
 const QUIET_PAUSE: Duration = Duration::from_millis(3);
 const ALONE: Duration = Duration::from_secs(5);
-/// The initial phase of the noise, in which the tenant spends its burst and repays it. It counts
-/// for latency, but not for rates.
+/// The initial phase of the noisy tenant's load, in which it uses up its burst allowance and is
+/// then throttled to make up for it. This phase is included in the latency measurement, but not in
+/// the measured rates.
 const BURST: Duration = Duration::from_secs(4);
-/// Brokers learn of each other's bytes up to a second late, so the stored rate is accurate only
-/// over several seconds.
+/// How long the noisy tenant's rates are measured. Brokers learn of each other's usage up to a
+/// second late, so the stored rate is accurate only over several seconds.
 const STEADY: Duration = Duration::from_secs(6);
 /// Time for brokers to finish the pending requests of closed Kafka connections.
 const SETTLE: Duration = Duration::from_secs(1);
 const PROTOCOLS: [&str; 2] = ["HTTP", "Kafka"];
 
-/// Checks that a tenant's publish p99 at most doubles while another offers ten times its quota.
+/// Checks that a tenant's p99 publish latency at most doubles while another tenant sends ten times
+/// its quota.
 #[derive(Debug, Parser)]
 struct Args {
     /// The `pubsub` program that runs the brokers.
@@ -152,8 +154,8 @@ async fn with_noise(
             Ok(())
         });
     }
-    // Muted Kafka connections cannot send, so for Kafka the offered load is what the application
-    // tries to queue.
+    // Brokers stop reading from throttled Kafka connections, which then cannot send. So for Kafka,
+    // the offered load is measured as the records that the application tries to queue.
     let offered = if protocol == "Kafka" {
         Arc::clone(&generated)
     } else {
@@ -223,7 +225,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     )
     .await;
     latencies(&quiet, SETTLE).await?;
-    // For each protocol of the noise and each round: the two ratios, the offered rate and the
+    // One list per protocol of the noisy tenant, with one entry per round. An entry holds the
+    // factors by which the quiet tenant's HTTP and Kafka latencies grew, the offered rate and the
     // stored rate.
     let mut results = [Vec::new(), Vec::new()];
     for round in 1..=rounds {

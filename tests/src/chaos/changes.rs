@@ -59,8 +59,8 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
             );
             world.cluster.kill9(away);
             insist(world, CHURNED, &Change::Delete).await?;
-            // Only two of three brokers are running, so the topic gets its default three replicas
-            // only after this broker is back.
+            // Restart the broker before recreating the topic, so that the topic gets its default of
+            // three replicas. Until then only two brokers are running.
             world.fault(format!("start broker {away}"), None);
             world.cluster.start_broker(away);
             insist(world, CHURNED, &Change::Create).await?;
@@ -146,7 +146,8 @@ pub(super) async fn replication_factor(world: &World) -> anyhow::Result<()> {
         world.progress().await?;
         remove(world, PAIRS).await?;
         world.progress().await?;
-        // The next leader from the new set of replicas must have all records.
+        // Kill the leader, to check that the next leader from the new set of replicas has all
+        // records.
         kill(world, world.leader(&Place::of(PAIRS, 0)).await?, "leader").await?;
     }
     Ok(())
@@ -265,8 +266,8 @@ async fn post(world: &World, path: &str) -> anyhow::Result<Value> {
     }
 }
 
-/// Waits until every replica of the main topic is in sync again, although only some brokers are
-/// running.
+/// Waits until every replica of the main topic is in sync again. Unlike `World::whole`, it does not
+/// require all brokers to be running.
 async fn in_sync_where_they_run(world: &World) -> anyhow::Result<()> {
     within(
         &format!("every replica of {ORDERS} is in sync"),

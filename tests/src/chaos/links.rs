@@ -43,8 +43,8 @@ fn to_and_from(one: u32, others: &[u32]) -> Vec<Link> {
         .collect()
 }
 
-/// Returns a leader that is not the controller, and the controller. Where one broker is both, the
-/// leader of another partition is taken.
+/// Returns a partition leader that is not the controller, and the controller. If the controller
+/// leads all partitions, any other broker is returned in place of the leader.
 async fn leader_and_controller(world: &World) -> anyhow::Result<(u32, u32)> {
     let controller = world.controller().await?;
     for place in world.places() {

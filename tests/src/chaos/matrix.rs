@@ -1,4 +1,5 @@
 //! The fault matrix: each partial fault of one broker, in each role, on three and five brokers.
+//! Each such combination is a cell.
 //!
 //! Unlike a schedule, a cell checks the cluster while the fault lasts. The cluster must keep
 //! serving, its clients must fail over, and it must report the faulty broker and the cause.
@@ -34,7 +35,8 @@ pub struct Cell {
     brokers: u32,
 }
 
-/// On three brokers, the controller and the coordinator are followers too.
+/// The role of the faulty broker. In a cluster of three brokers, the controller and the coordinator
+/// are also followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Leader,
@@ -103,7 +105,8 @@ impl Cell {
         let programs =
             Programs::start(&world, clients, roles.leader, roles.broker(self.role)).await?;
 
-        // Starting the clients can cause an election on a busy machine.
+        // Determine the roles again, because starting the clients can cause an election on a busy
+        // machine.
         world.whole().await?;
         let roles = Roles::of(&world).await?;
         world.note(format!("{roles:?}"));
@@ -149,7 +152,7 @@ fn shape() -> Shape {
     }
 }
 
-/// Runs the checks that need the fault to last.
+/// Runs the checks that must pass while the fault is active.
 async fn observe(
     world: &World,
     injection: &Injection,

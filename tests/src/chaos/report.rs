@@ -20,7 +20,7 @@ pub struct Run {
     pub schedule: String,
     /// The seed for the schedule's random choices.
     pub seed: u64,
-    /// Why it was not run, if it was not.
+    /// The reason why the schedule was skipped, or `None` if it ran.
     pub skipped: Option<String>,
     /// From the start of the cluster to the last read.
     pub took_ms: Ms,
@@ -28,7 +28,7 @@ pub struct Run {
     pub operations: BTreeMap<&'static str, Counts>,
     /// The injected faults.
     pub faults: Vec<Fault>,
-    /// Longest pause of each publisher.
+    /// For each publisher, the longest time that it waited for an acknowledgement.
     pub longest_of_each_ms: BTreeMap<usize, Ms>,
     /// The longest period in which no publisher got an acknowledgement.
     pub longest_of_all_ms: Ms,
@@ -197,11 +197,11 @@ pub struct Report {
     pub version: &'static str,
     /// `debug` or `release`.
     pub build: &'static str,
-    /// Factor on all timeouts.
+    /// The factor by which all timeouts were multiplied.
     pub timeout_scale: u32,
     /// The seed that was given.
     pub seed: u64,
-    /// What publishers did with an unknown outcome.
+    /// How publishers retried requests whose outcome was unknown.
     pub retry: String,
     pub machine: Machine,
     /// The runs, in execution order.

@@ -44,8 +44,9 @@ impl Way {
     }
 }
 
-/// The roles that are each killed the requested number of times. Whether one broker is both leader
-/// and controller depends on the elections. That case is counted separately when it occurs.
+/// The roles that are each killed the requested number of times. A broker that is both leader and
+/// controller is not in this list, because that combination depends on the elections. Kills of such
+/// a broker are counted separately.
 const ROLES: [Role; 3] = [Role::Leader, Role::Controller, Role::Follower];
 
 /// Kills each role `times` times with each of the two signals.
@@ -72,8 +73,8 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
                 .into_iter()
                 .filter(|id| left(&role_of(*id)) && role_of(*id) != Role::LeaderAndController)
                 .collect();
-            // If no broker has a remaining role, kill the broker that has two roles, so that they
-            // are reassigned.
+            // If no broker has one of the roles that still need kills, kill the broker that is both
+            // leader and controller, so that these roles are reassigned.
             let victim = world.pick(&wanted).unwrap_or(leader);
             let role = role_of(victim);
             let key = (way, role);
@@ -128,7 +129,8 @@ async fn kill(
     Ok(began)
 }
 
-/// Returns how long it took until the other brokers saw another leader.
+/// Returns how long it took after `began` until another broker reported a leader other than
+/// `victim`.
 async fn moved_on(world: &World, place: &Place, victim: u32, began: Ms) -> anyhow::Result<Ms> {
     let rest = world.cluster.others(victim);
     loop {

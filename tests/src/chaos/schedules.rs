@@ -30,7 +30,8 @@ fn three() -> Shape {
     Shape::default()
 }
 
-/// For schedules that lose volumes. It has only topics that survive such a loss.
+/// A cluster for schedules that delete volumes. It has only topics that survive the loss of a
+/// volume.
 fn safe() -> Shape {
     Shape {
         pairs: false,
@@ -45,7 +46,7 @@ fn five() -> Shape {
     }
 }
 
-/// Records survive the loss of two volumes at once.
+/// A cluster of five brokers whose records survive the loss of two volumes at once.
 fn five_safe() -> Shape {
     Shape {
         brokers: 5,

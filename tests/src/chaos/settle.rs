@@ -205,8 +205,8 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
     first.context("no brokers")
 }
 
-/// Reads every replica of every partition of a topic; all of it must be committed, and all replicas
-/// in sync.
+/// Reads every replica of every partition of a topic. All records must be committed, and all
+/// replicas must be in sync.
 async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, PartitionEnding>> {
     let topic = Topic::named(&world.cluster, name);
     let any = *world.cluster.ids().first().context("no brokers")?;
@@ -269,8 +269,8 @@ async fn check_alarms(world: &World) {
     }
 }
 
-/// Adds the controller epochs from the brokers' logs, because the watchers may have missed a short
-/// epoch.
+/// Adds the controller epochs from the brokers' logs to the history, because the tasks that poll
+/// the brokers may have missed a short epoch.
 fn claims_in_logs(world: &World, history: &mut History) {
     for id in world.cluster.ids() {
         let log = world.cluster.whole_log(id);

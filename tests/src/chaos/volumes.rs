@@ -38,8 +38,8 @@ pub(super) async fn leader_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.leader(&orders()).await?], "leader").await
 }
 
-/// Deletes the controller's volume. The broker regains its vote only after a while, and the
-/// schedule waits for that before another founder can be lost.
+/// Deletes the controller's volume, and waits until the broker has regained its vote. That takes a
+/// while, and no other voter may lose its volume in the meantime.
 pub(super) async fn voter_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.controller().await?], "voter, the controller").await?;
     voters_whole(world).await
@@ -71,8 +71,8 @@ async fn voters_whole(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a broker is no longer a voter. On an older copy of its volume, it has lost its
-/// promises.
+/// Waits until a broker is no longer a voter. A broker whose volume was rolled back must not vote,
+/// because it has forgotten the promises that it made in elections.
 async fn vote_is_gone(world: &World, of: u32) -> anyhow::Result<()> {
     let deadline = crate::cluster::await_condition::scaled(Duration::from_secs(30));
     crate::cluster::await_condition::within("an older copy has no vote", deadline, async || {
@@ -94,8 +94,8 @@ async fn vote_is_gone(world: &World, of: u32) -> anyhow::Result<()> {
     .await
 }
 
-/// Rolls a broker's volume back to an older copy, including its promises and its log. The broker
-/// catches up, but votes again only after its volume is replaced by an empty one.
+/// Rolls a broker's volume back to an older copy, which reverts both its election state and its
+/// log. The broker catches up, but votes again only after its volume is replaced by an empty one.
 pub(super) async fn rolled_back(world: &World) -> anyhow::Result<()> {
     for round in 0..2 {
         let leader = world.leader(&orders()).await?;

@@ -34,7 +34,7 @@ pub const CHURNED: &str = "churned";
 pub const GROUP: &str = "readers";
 /// The group whose workers take single records of [`ORDERS`].
 pub static WORKERS: LazyLock<String> = LazyLock::new(|| group_beside_readers("workers"));
-/// The topic of clients that run as programs, and whose records are not in the history.
+/// The topic for clients that run as separate processes. Their records are not in the history.
 pub const EXTERNAL: &str = "external";
 /// The number of workers in the `WORKERS` group.
 const WORKERS_COUNT: usize = 2;
@@ -62,8 +62,8 @@ pub struct Shape {
     pub min_isr: u32,
     /// Partitions of [`ORDERS`].
     pub partitions: u32,
-    /// Whether [`PAIRS`] exists too. It must not if volumes are lost, because it may lose records
-    /// with a single volume.
+    /// Whether [`PAIRS`] exists too. This must be false if the schedule deletes volumes, because
+    /// that topic may lose records when a single volume is lost.
     pub pairs: bool,
     /// Whether [`CHURNED`] exists too, with its own publisher.
     pub churned: bool,
@@ -73,8 +73,8 @@ pub struct Shape {
     pub static_peers: bool,
     /// The size of each volume, if volumes must be separate file systems.
     pub volume_mib: Option<u64>,
-    /// Whether the cluster is for the fault matrix: syncs can be delayed, Kafka is served, and the
-    /// leader of [`orders`] has no other role.
+    /// Whether the cluster is set up for the fault matrix: disk syncs can be delayed, the Kafka
+    /// listeners are open, and the leader of [`orders`] has no other role.
     pub partial_faults: bool,
 }
 
@@ -110,7 +110,8 @@ pub struct World {
     own: Mutex<Own>,
 }
 
-/// What the schedule itself did and saw.
+/// State of the schedule itself, as opposed to the workload: its random number generator, its own
+/// history and its notes.
 #[derive(Debug)]
 struct Own {
     rng: Rng,
@@ -277,8 +278,8 @@ impl World {
         }
     }
 
-    /// Starts `readers` long readers on each broker, and measures the write-ahead logs, whose
-    /// checkpoints they may block.
+    /// Starts `readers` readers on each broker that repeatedly read all records. Also measures the
+    /// size of SQLite's write-ahead logs, because such readers may block checkpoints.
     pub(super) fn read_at_length(&mut self, readers: usize) {
         for broker in self
             .cluster
@@ -329,8 +330,8 @@ impl World {
         self.own().rng.pick(ids).context("nobody to pick")
     }
 
-    /// Records a fault that is about to be injected. With a `kind`, its cost is aggregated with
-    /// other faults of that kind.
+    /// Records a fault that is about to be injected. If `kind` is given, the pauses that the fault
+    /// causes are aggregated with those of other faults of that kind.
     pub fn fault(&self, what: impl Into<String>, kind: Option<&str>) {
         let (what, at, kind) = (what.into(), self.stage.clock.now(), kind.map(str::to_owned));
         eprintln!(
@@ -357,7 +358,7 @@ impl World {
         self.own().history.noticed.push(Violation::of(rule, what));
     }
 
-    /// Takes what the schedule itself did and saw, and its notes.
+    /// Removes and returns the history and the notes that the schedule itself recorded.
     pub(super) fn take_own(&self) -> (History, Vec<String>) {
         let mut own = self.own();
         (
@@ -444,7 +445,8 @@ impl World {
                 .await
         };
 
-        // A broker names itself while it does not know the coordinator.
+        // Require two brokers to agree, because a broker that does not know the coordinator returns
+        // its own address.
         within(
             "two brokers name one coordinator",
             scaled(PROGRESS_DEADLINE),
@@ -557,7 +559,7 @@ impl World {
     }
 }
 
-/// Returns the partition of [`ORDERS`] whose leader schedules pick.
+/// Returns the partition of [`ORDERS`] that schedules use when they need a leader to break.
 pub fn orders() -> Place {
     Place::of(ORDERS, 0)
 }

@@ -1,4 +1,5 @@
-//! Checks the size of SQLite's write-ahead logs, which only the brokers themselves keep bounded.
+//! Checks that SQLite's write-ahead logs stay bounded in size. The brokers must ensure that
+//! themselves.
 
 use crate::cluster::Cluster;
 use crate::history::History;

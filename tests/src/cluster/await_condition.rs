@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 /// The interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Returns the factor on all timeouts of brokers and tests: `PUBSUB_TEST_TIMEOUT_SCALE`, 1 unless
-/// set.
+/// Returns the factor by which all timeouts of brokers and tests are multiplied. It is read from
+/// `PUBSUB_TEST_TIMEOUT_SCALE`, and defaults to 1.
 pub fn timeout_scale() -> u32 {
     std::env::var("PUBSUB_TEST_TIMEOUT_SCALE")
         .ok()

@@ -1,4 +1,4 @@
-//! Free ports for processes that must find the same port free again after a restart.
+//! Allocates ports for test processes. A port must still be free when its process restarts.
 
 use rand::RngExt;
 use std::collections::BTreeSet;

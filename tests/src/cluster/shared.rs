@@ -1,4 +1,5 @@
-//! One cluster for all tests of a file: starting one takes longer than most tests.
+//! Shares one cluster among all tests of a file, because starting a cluster takes longer than most
+//! tests.
 
 use super::{Cluster, Settings};
 use std::ops::Deref;
@@ -6,7 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, MutexGuard};
 
-/// How long after its last test began an unused cluster is kept.
+/// How long an unused cluster keeps running, counted from the start of the last test that used it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// A cluster that tests of one process use one after the other, or together.
@@ -95,9 +96,9 @@ impl Shared {
     }
 }
 
-/// Stops the clusters whose tests have finished, and records which one is `wanted` now. Statics are
-/// never dropped, so otherwise the clusters of all modules would keep running and slow down later
-/// tests. A stopped cluster is restarted on demand.
+/// Stops the clusters whose tests have finished, and records that the cluster `wanted` is in use
+/// now. Statics are never dropped, so otherwise the clusters of all modules would keep running and
+/// slow down later tests. A stopped cluster is restarted on demand.
 fn stop_idle(wanted: Option<&'static Shared>) {
     static STARTED: std::sync::Mutex<Vec<(&Shared, Instant)>> = std::sync::Mutex::new(Vec::new());
     let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +126,8 @@ impl Deref for Exclusive<'_> {
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The last holder drops the cluster, which prints the logs and stops the processes.
+            // Discard the shared cluster. When its last reference is dropped, it prints its logs
+            // and stops its processes.
             *self.place = None;
         }
     }

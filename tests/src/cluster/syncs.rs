@@ -1,4 +1,5 @@
-//! Slow and hung disks without root: a preloaded library delays the syncs of a broker.
+//! Simulates slow and hung disks without root privileges. A preloaded library delays a broker's
+//! disk syncs.
 
 use super::Cluster;
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ impl Cluster {
         self.slow_syncs(id, Duration::ZERO);
     }
 
-    /// Sets a new broker's initial delay, and compiles the library for the first one.
+    /// Sets a new broker's initial sync delay, and compiles the preloaded library if the cluster
+    /// does not have it yet.
     pub(super) fn prepare_syncs(&self, id: u32) {
         let Some(delay) = self.settings.sync_delay else {
             return;

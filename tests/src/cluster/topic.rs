@@ -1,4 +1,4 @@
-//! One topic of a cluster under test, through any of its brokers.
+//! A handle for one topic of a cluster under test. Its requests can go through any broker.
 
 use super::await_condition::eventually;
 use super::ids_of;
@@ -224,7 +224,8 @@ impl Topic {
         }
     }
 
-    /// Returns the leader of partition 0, once all of `among` name one of them.
+    /// Waits until all brokers in `among` report the same leader for partition 0, and that leader
+    /// is itself in `among`. Returns the leader.
     pub async fn leader_among(&self, among: &[u32]) -> u32 {
         let what = format!(
             "brokers {among:?} name one of them as leader of {}",
@@ -369,8 +370,8 @@ impl Topic {
         logs.into_iter().next().expect("at least one replica").1
     }
 
-    /// Waits until every replica shows everything that was acknowledged: followers learn of a
-    /// commit a moment later.
+    /// Waits until every replica returns all acknowledged records. This is needed because followers
+    /// learn of a commit slightly later than the leader.
     pub async fn settle(&self) {
         let url = format!(
             "{}/replicas/{}",

@@ -128,8 +128,8 @@ impl Volume {
             .checked_sub(left)
             .context("there is less room already")?;
         let filler = File::create(self.filler()).context("make the filler")?;
-        // The file system needs some space for itself, and may provide less than it reports as
-        // free.
+        // Leave a margin, because the file system needs some space for itself, and may provide less
+        // than it reports as free.
         let most = bytes.saturating_sub(1 << 20);
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, most.max(1))
             .context("take the room")?;

@@ -46,7 +46,8 @@ pub enum Role {
 pub struct Voter {
     /// Promised epoch.
     pub epoch: u8,
-    /// The volume that was given the promise, or its broker id under `PromiseNamesBroker`.
+    /// The candidate volume that this voter has promised its vote to. Under `PromiseNamesBroker`,
+    /// it is the candidate's broker id instead.
     pub voted_for: Option<u8>,
     /// Accepted image.
     pub accepted: Image,

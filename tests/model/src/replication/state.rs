@@ -37,11 +37,11 @@ pub struct Leading {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub log: Vec<Record>,
-    /// Lost in a crash.
+    /// The high watermark, which is lost in a crash.
     pub high_watermark: u8,
     pub leader_epoch: u8,
     pub leading: Option<Leading>,
-    /// Which process of the broker this is.
+    /// Distinguishes the broker's current process from its earlier ones.
     pub process: u8,
     /// The volume was lost, and the controller does not know that yet.
     pub emptied: bool,

@@ -11,12 +11,14 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The chart's tests keep this rendering current, so no Helm is needed here.
+/// The rendered chart that contains the alert rules. The chart's tests keep this file up to date,
+/// so Helm is not needed here.
 const RENDERED: &str = "tests/golden/chart/everything.yaml";
 const TARGET: &str = r#"namespace="pubsub",job="events-broker""#;
 const METRICS: [&str; 2] = ["pubsub_broker_fault", "pubsub_is_controller"];
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long the scraped values are assumed to last.
+/// The number of minutes for which `promtool` repeats the scraped values before it evaluates the
+/// alerts.
 const MINUTES: u32 = 3;
 
 /// `promtool`, with the rules in the cluster's directory.

@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 
 /// The longest request timeout of the workload's clients.
 pub(super) const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(6);
-/// Less than any injected delay, so that a cluster which still waits for a slow broker does not
-/// count as serving.
+/// The highest latency at which the cluster counts as serving. It is less than any injected delay,
+/// so a cluster that still waits for a slow broker fails the check.
 const LATENCY_MAX: Duration = Duration::from_millis(450);
-/// How long all requests must succeed. It spans a throttled broker's cycle.
+/// How long all requests must succeed without interruption. This is longer than one stop-and-run
+/// cycle of a CPU-throttled broker.
 const STEADY: Duration = Duration::from_millis(1_200);
 const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -108,8 +109,8 @@ async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> an
     post("/commit", commit).await.map(drop)
 }
 
-/// Checks that health, the metric and an alert name the fault, and blame no healthy broker, once
-/// the cluster has had time to recover.
+/// Checks, once the cluster has had time to recover, that the health endpoint, the fault metric and
+/// an alert all report the fault, and that none of them blames a healthy broker.
 pub(super) async fn is_named(
     world: &World,
     injection: &Injection,
@@ -169,8 +170,8 @@ fn is_series_of(entry: &Value, line: &str) -> bool {
         && ["broker", "cause", "peer"].into_iter().all(has_label)
 }
 
-/// Returns the workload's clients that had no successful request in the second half of a fault.
-/// Earlier successes may precede the fault's effect.
+/// Returns a violation for each client of the workload that had no successful request in the second
+/// half of a fault. Earlier successes are ignored, because the fault may not have taken effect yet.
 pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
     let allowed =
         u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");

@@ -1,4 +1,4 @@
-//! The faults of the matrix, and how health must report each.
+//! The faults of the matrix, and how the cluster's health endpoint must report each of them.
 
 use super::{Role, Roles};
 use crate::chaos::world::{FREE_BYTES_MIN, World};
@@ -9,8 +9,8 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The added latency in each direction.
 const SLOW_LINK: Duration = Duration::from_millis(500);
-/// A throttled process is stopped for less than a broker's session, so that it keeps missing only
-/// some heartbeats.
+/// How long a throttled process is stopped in each cycle. This is shorter than a broker's session
+/// timeout, so the broker misses only some heartbeats.
 const STOPPED: Duration = Duration::from_millis(900);
 const RUNNING: Duration = Duration::from_millis(100);
 
@@ -106,7 +106,8 @@ impl Injection {
         if fault == Fault::ReplicasCut {
             peers.retain(|id| Some(*id) != other(roles.controller));
         } else if fault == Fault::OneLink {
-            // The leader's cell already cuts the link between leader and follower.
+            // For a follower, cut the link to the controller instead, because the cell for the
+            // leader role already cuts the link between leader and follower.
             let end = other(if role == Role::Follower {
                 roles.controller
             } else {
@@ -122,7 +123,7 @@ impl Injection {
         }
     }
 
-    /// Injects the fault, and keeps it up until the future is dropped and the cluster is healed.
+    /// Injects the fault and maintains it. To end the fault, drop the future and heal the cluster.
     pub(super) async fn hold(&self, world: &World) -> anyhow::Result<Infallible> {
         let (cluster, victim) = (&world.cluster, self.victim);
         let inbound = self.peers.iter().map(|peer| (*peer, victim));
@@ -154,8 +155,8 @@ impl Injection {
         std::future::pending().await
     }
 
-    /// Returns a broker that is not faulty. Either end of a single cut link may be the one that the
-    /// cluster drops.
+    /// Returns a healthy broker through which to observe the cluster. It avoids both ends of a
+    /// single cut link, because the cluster may exclude either of them.
     pub(super) fn witness(&self, world: &World, leader: u32) -> u32 {
         let others = world.cluster.others(self.victim).into_iter();
         others
@@ -163,7 +164,7 @@ impl Injection {
             .expect("there are several brokers")
     }
 
-    /// Returns whether an entry of health's `faults` describes this fault.
+    /// Returns whether an entry of `faults` in the health endpoint's response describes this fault.
     pub(super) fn is_described_by(&self, entry: &Value) -> bool {
         let is_link = |from: &Value, to: &Value| {
             *from == self.victim && self.peers.iter().any(|peer| to == peer)
@@ -212,12 +213,14 @@ impl Injection {
         id == self.victim || self.peers == [id]
     }
 
-    /// Returns whether a broker can learn that the others serve without it.
+    /// Returns whether a broker can find out that the other brokers are serving without it. Only a
+    /// fully isolated broker cannot.
     pub(super) fn has_evidence(&self, id: u32) -> bool {
         id != self.victim || self.fault != Fault::Isolated
     }
 
-    /// Returns whether an entry of health's `faults` blames only brokers that are not at fault.
+    /// Returns whether an entry of `faults` in the health endpoint's response blames only brokers
+    /// that are not at fault.
     pub(super) fn is_contradicted_by(&self, entry: &Value) -> bool {
         let is_other_end = matches!(self.peers[..], [only] if entry["broker"] == only);
         entry["broker"] != self.victim && entry["peer"] != self.victim && !is_other_end

@@ -24,11 +24,12 @@ const LINE_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for starting, and for finishing once the fault is healed.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Pubsub's clients wait for a long poll, and then for their response timeout.
+/// The request timeout of Pubsub's own clients, which is the duration of a long poll plus their
+/// response timeout.
 const PUBSUB_TIMEOUT: Duration = Duration::from_secs(25);
-/// `request.timeout.ms`.
+/// The Java client's default `request.timeout.ms`.
 const JAVA_TIMEOUT: Duration = Duration::from_secs(30);
-/// `socket.timeout.ms`.
+/// The default `socket.timeout.ms` of librdkafka.
 const LIBRDKAFKA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Which clients run.
@@ -36,8 +37,8 @@ const LIBRDKAFKA_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Clients {
     /// `pubsub publish` and `pubsub subscribe`.
     Cli,
-    /// Also librdkafka, Java, and the streams of Python and JavaScript. `scripts/kafka-clients.sh`
-    /// prepares this directory.
+    /// The CLI, and also librdkafka, the Java client, and the streaming Python and JavaScript
+    /// clients. The path is the directory that `scripts/kafka-clients.sh` prepares.
     All(PathBuf),
 }
 

@@ -1,4 +1,5 @@
-//! Long runs in which all brokers are slow. No idempotent publish may fail, and elections must end.
+//! Long runs in which all brokers are slow. No idempotent publish may fail, and the cluster must
+//! settle on a controller.
 
 use super::programs::{Clients, Programs};
 use super::shape;
@@ -92,8 +93,8 @@ async fn keeps_serving(world: &World, duration: Duration) -> anyhow::Result<()> 
     let started = Instant::now();
     let first = controller_epoch(world).await?;
 
-    // Force an election. A controller that was elected beforehand could hide that elections no
-    // longer succeed.
+    // Force an election. Otherwise a controller that was elected before the slowdown could hide the
+    // fact that elections no longer succeed.
     let controller = world.controller().await?;
     world.fault(format!("restart the controller, broker {controller}"), None);
     world.cluster.restart(controller);
