@@ -28,7 +28,7 @@ pub struct Run {
     pub operations: BTreeMap<&'static str, Counts>,
     /// The injected faults.
     pub faults: Vec<Fault>,
-    /// For each publisher, the longest time that it waited for an acknowledgement.
+    /// For each publisher, the longest pause between two of its acknowledgements.
     pub longest_of_each_ms: BTreeMap<usize, Ms>,
     /// The longest period in which no publisher got an acknowledgement.
     pub longest_of_all_ms: Ms,
