@@ -19,10 +19,11 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 /// Longest time that one document may take.
 const DOCUMENT_DEADLINE: Duration = Duration::from_secs(120);
-/// In expected JSON output, the object member or list element that matches any further ones.
+/// The wildcard in expected JSON output. As an object member or list element, it matches any number
+/// of further members or elements.
 const MORE: &str = "…";
-/// Wraps `curl`. Streams never end, so they are cut off after a few seconds. Every other request
-/// must get a successful response.
+/// Shell code that runs before a document's blocks, and wraps `curl`. Streams never end, so they
+/// are cut off after a few seconds. Every other request must get a successful response.
 const PRELUDE: &str = r#"set -euo pipefail
 curl() {
     case " $* " in

@@ -1,6 +1,6 @@
-//! Tests of the chart and the operator in a real cluster. One release with default values gets
-//! typical usage and typical cluster failures. `make kind-test` sets everything up, and the tests
-//! run sequentially. `tests/kind/test.sh --quick` skips the tests in `long`.
+//! Tests of the chart and the operator in a real cluster. They subject one release with default
+//! values to typical usage and typical cluster failures. `make kind-test` sets everything up, and
+//! the tests run sequentially. `tests/kind/test.sh --quick` skips the tests in `long`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// How long the deletion of a namespace may take after its release was uninstalled with topics
-/// left.
+/// How long the deletion of a namespace may take, if its release was uninstalled while Topic
+/// objects still existed.
 const NAMESPACE_END_MAX: Duration = Duration::from_secs(60);
 
 const NAMESPACE: &str = "pubsub-test";

@@ -33,7 +33,8 @@ fn survives(mix: &Scenario) {
     if only.as_ref().is_some_and(|name| name != mix.name) {
         return;
     }
-    // A seed with transactions takes three times as long.
+    // Mixes with transactions get a third as many seeds, because each seed takes three times as
+    // long.
     let cost = if mix.name.starts_with("transaction") {
         3
     } else {
@@ -169,8 +170,9 @@ fn a_failing_schedule_is_shrunk_to_the_faults_that_it_takes() {
     assert!(shrunk.to_string().contains("FAULTS="), "{shrunk}");
 }
 
-/// Repeats one run, or the first seeds of a mix. Set `SIM_SEED`, `SIM_SCENARIO` and `SIM_FAULTS` as
-/// a failure prints them. `SIM_WITHOUT` names a rule to disable.
+/// Repeats one run, or the first seeds of a mix. To reproduce a failure, set `SIM_SEED`,
+/// `SIM_SCENARIO` and `SIM_FAULTS` to the values in its report. `SIM_WITHOUT` names a rule to
+/// disable.
 #[test]
 fn one_seed() {
     let asked = std::env::var("SIM_SCENARIO").ok();

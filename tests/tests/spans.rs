@@ -74,8 +74,8 @@ fn headers(taken: &TakenRecord) -> HashMap<String, String> {
     serde_json::from_str(taken.record.headers.get()).unwrap()
 }
 
-/// Runs `calls` handlers, and returns each one's record and the context that was current after an
-/// await point.
+/// Runs a worker for `calls` handler calls. Returns, for each call, the record and the trace
+/// context that was current after an await point.
 async fn work(
     client: &Client,
     topic: &str,

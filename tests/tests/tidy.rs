@@ -315,7 +315,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
             .chars()
             .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
         let anchor = kept.collect::<String>().replace(' ', "-").to_lowercase();
-        // Further headings of the same text get a number.
+        // If several headings have the same text, GitHub appends a number to the anchors of all but
+        // the first.
         let same = (1..).map(|number: u32| format!("{anchor}-{number}"));
         let free = std::iter::once(anchor.clone())
             .chain(same)

@@ -93,8 +93,8 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
 async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
     let held = release().await;
     let readme = std::fs::read_to_string(checkout("README.md")).unwrap();
-    // Run from after the `helm install` line, because the release is already installed, to the end
-    // of the section.
+    // Run the README's commands up to the end of the section. Start after the `helm install` line,
+    // because the release is already installed.
     let (_, part) = readme.split_once("\nhelm install ").unwrap();
     let (part, _) = part.split_once("\n## ").unwrap();
     let mut is_shell = true;

@@ -41,7 +41,8 @@ use std::time::{Duration, Instant};
 
 /// The maximum time without any acknowledgement while brokers are added or removed.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// The same limit for brokers that shut down gracefully and hand over first.
+/// The maximum time without any acknowledgement while brokers shut down gracefully and hand over
+/// their leadership first.
 const ORDERLY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long `Ready` may stay true after the last broker responded: a minute, plus a margin for a
 /// busy machine.
@@ -300,7 +301,8 @@ async fn without_brokers_ready_is_unknown_after_a_minute_and_comes_back_with_the
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn the_documented_commands_work_from_installation_to_removal() {
-    // The shared release installs the CRDs. The namespace is fixed by the manifests.
+    // Get the shared release because it installs the CRDs. The commands run in the namespace
+    // `pubsub`, which is hard-coded in the manifests.
     let _held = release().await;
     run_pages("long", "pubsub", Duration::from_secs(1800)).await;
 }

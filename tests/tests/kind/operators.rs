@@ -33,8 +33,8 @@ async fn what_changed_while_the_operator_was_down_is_done_when_it_is_back() {
     namespace
         .wait_gone(&going.object(), Duration::from_secs(60))
         .await;
-    // A node port may refuse a connection, so retry. The restart count distinguishes that from a
-    // crashed broker.
+    // A NodePort may refuse a connection even if the broker is healthy, so retry. The restart
+    // count, which is checked below, reveals whether a broker crashed.
     assert!(
         !eventually("a broker responds", OPERATOR_DEADLINE, async || release
             .has_topic(&goes)

@@ -86,7 +86,8 @@ async fn a_service_account_may_do_what_a_grant_says_for_as_long_as_there_is_one(
             .await
             .unwrap()
     };
-    // The operator sends the signing keys independently of the topics.
+    // Retry until the brokers have the signing keys. The operator sends them separately from the
+    // topics, so they may arrive later.
     let first = eventually("the broker can check tokens", TOPIC_DEADLINE, async || {
         let answer = publish("orders", &token).await;
         ensure!(answer.status != 503, "{answer}");

@@ -10,7 +10,8 @@ use pubsub_tests::kind::{Call, checkout};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The timeout is long because the first call of a script installs its program.
+/// The timeout for a tool's wrapper script. It is long because the script installs the tool when it
+/// is first called.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(900);
 
 /// The tool that installs the chart.
@@ -20,7 +21,7 @@ pub(crate) enum Tool {
     Helm4,
     /// `helm template | kubectl apply`.
     Kubectl,
-    /// The same, with pruning of Topics.
+    /// `helm template | kubectl apply`, with pruning of Topics.
     KubectlPrune,
 }
 
@@ -102,7 +103,7 @@ impl Installed {
             .await
     }
 
-    /// Runs kubectl with arguments that contain no spaces.
+    /// Runs `kubectl` in the release's namespace. `line` is split into arguments at each space.
     pub(crate) async fn kubectl(&self, line: &str) -> anyhow::Result<String> {
         let arguments: Vec<&str> = ["-n", &self.space.name]
             .into_iter()

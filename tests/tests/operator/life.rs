@@ -202,7 +202,8 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
         .wait_ended(Duration::from_secs(10))
         .await
         .unwrap();
-    // No StatefulSet of that name exists, and the deadline is far away.
+    // This operator has the default deletion deadline, which is far away. It must release the Topic
+    // anyway, because the brokers' StatefulSet does not exist.
     let _operator = Operator::of(
         &space,
         "operator-0",
@@ -423,8 +424,8 @@ async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
             .unwrap();
         space.ready("t").await;
     }
-    // Kubernetes deletes a namespace's pods first, and its other objects once they are gone. Here
-    // nothing deletes the pods, so the namespace stays in that phase.
+    // Kubernetes deletes a namespace's pods first, and deletes its other objects once the pods are
+    // gone. Nothing deletes the pods in this test, so the namespace stays in the first phase.
     let namespaces: Api<Namespace> = Api::all(home.client.clone());
     namespaces
         .delete(&home.name, &DeleteParams::default())

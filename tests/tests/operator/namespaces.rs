@@ -1,4 +1,5 @@
-//! Teams in different namespaces: records pass between them only with consent.
+//! Teams in different namespaces. A team gets access to another team's records only with that
+//! team's consent.
 
 use super::{CLUSTER, ask, described, space};
 use anyhow::ensure;
@@ -8,8 +9,8 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::unique;
 use serde_json::{Value, json};
 
-/// Starts an operator in its own namespace that watches two teams. `adopts` lets the second adopt
-/// unmanaged topics.
+/// Starts an operator in its own namespace, which watches the namespaces of two teams. If `adopts`
+/// is set, the second team may adopt unmanaged topics.
 async fn teams(cluster: &Cluster, adopts: bool) -> (Operator, Space, Space) {
     let (home, one, other) = (
         space("home").await,
@@ -62,8 +63,8 @@ async fn owns(team: &Space, name: &str, spec: &Value) {
     team.ready(name).await;
 }
 
-/// Applies a Topic that would adopt and later delete a topic, and returns the message that rejects
-/// it.
+/// Applies a Topic object that tries to adopt `topic`, which would also let it delete that topic
+/// later. Returns the message with which the operator rejects the object.
 async fn rejected(team: &Space, name: &str, topic: &str, reason: &str) -> String {
     team.apply(
         name,

@@ -1,5 +1,5 @@
-//! `broker.managed`: the handover with each tool, shrinking, and volumes. The tests simulate the
-//! kubelet and Kubernetes' controllers.
+//! Tests of `broker.managed`: handing the StatefulSet over to the operator with each installation
+//! tool, scaling down, and volumes. The tests simulate the kubelet and the Kubernetes controllers.
 
 use super::installed::{Installed, Tool};
 use super::{CLUSTER, ask, described};
@@ -69,7 +69,8 @@ async fn hand_over_and_back(tool: Tool) {
         Ok(())
     })
     .await;
-    // Try twice, because Helm 3 aborts its first attempt by itself and would carry out the second.
+    // The rollback must fail. Try twice, because Helm 3 aborts the first attempt for reasons of its
+    // own, and only the second attempt reaches the guard against scaling down.
     for _ in 0..2 {
         let back = match tool {
             Tool::Kubectl | Tool::KubectlPrune => release.upgrade(four).await,

@@ -196,7 +196,8 @@ async fn of_two_subscriptions_the_older_one_counts_until_it_is_deleted() {
         .await
         .unwrap();
     let spec = |attempts: u32| json!({"topic": "orders", "group": group, "maxAttempts": attempts});
-    // This also holds if both are created in the same second, because then the first by name wins.
+    // `first` must win. It does so even if both objects are created in the same second, because
+    // ties are broken by name.
     apply(&space, "first", &spec(3)).await.unwrap();
     apply(&space, "second", &spec(4)).await.unwrap();
     until(&space, "first", "Ready", |_| true).await;

@@ -57,8 +57,8 @@ async fn make_tenant(space: &Space, spec: Value) {
     until(space, &format!("tenant/{}", space.name), "InForce").await;
 }
 
-/// Starts brokers and an operator with tenancy, and returns two namespaces. With `watches`, the
-/// operator also serves the first one without it being a tenant.
+/// Starts brokers and an operator with tenancy enabled, and returns them with two namespaces. If
+/// `watches` is set, the operator also watches the first namespace, even when that is not a tenant.
 async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
     let (server, cluster) =
         tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
@@ -93,8 +93,8 @@ async fn records(cluster: &Cluster, topic: &str) -> usize {
 async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
     let (cluster, _operator, a, b) = start(false).await;
     make_tenant(&a, json!({"prefix": "a.", "quotas": {"partitions": 2}})).await;
-    // This Topic is declared first, in a namespace that is not a tenant. It must neither get the
-    // name nor block it.
+    // This Topic is declared first, in a namespace that is not a tenant. It must neither claim the
+    // tenant's topic name nor prevent the tenant from using that name.
     apply(
         &b,
         "Topic",

@@ -447,7 +447,8 @@ async fn topics_that_no_object_owns_are_counted_and_left_alone() {
         let count = metrics
             .lines()
             .find_map(|line| line.strip_prefix("pubsub_operator_topics_unmanaged "));
-        // Other tests create topics without objects too.
+        // The count is a lower bound, because other tests also create topics that have no Topic
+        // object.
         if count.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count >= 2)) {
             Ok(())
         } else {
@@ -527,7 +528,8 @@ async fn a_paused_topic_is_watched_and_not_changed() {
         .apply("t", &json!({"topicName": topic, "paused": true}))
         .await
         .unwrap();
-    // `Ready` holds for this generation too, because pausing alone leaves the topic as declared.
+    // `Ready` must also be true for this generation of the object, because the topic still matches
+    // the spec when only `paused` changes.
     space.ready("t").await;
     space
         .apply(

@@ -139,7 +139,8 @@ async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     token
 }
 
-/// The permission that an operation requires, or `None` if only administrators may use it.
+/// The permissions that an operation requires, joined with `+`, and `*` if they are required on all
+/// topics. `None` if only administrators may use the operation.
 type Needed = Option<(&'static str, &'static str)>;
 
 /// Returns every operation with a sample request and its required permission on topic `kept` and
@@ -508,8 +509,8 @@ fn of_backups() -> Vec<Operation> {
     ]
 }
 
-/// The routes that need no token. Those in `KNOWN` are open to any authenticated principal, and
-/// return only what it may see.
+/// The routes that need no token. The routes in `KNOWN`, below, accept any authenticated principal
+/// and return only the data that the principal may see.
 const OPEN: &[&str] = &[
     "GET /livez",
     "GET /readyz",
@@ -531,7 +532,8 @@ const KNOWN: &[&str] = &[
     "GET /admin/transactions",
     "POST /admin/topics:batch",
 ];
-/// These need an open transaction, which the authorization matrix provides.
+/// Operations that are not tested here, because they need an open transaction. The authorization
+/// matrix tests them.
 const ABORTS: &[&str] = &[
     "POST /admin/transactions/{transactional_id}/abort",
     "POST /admin/transactions/abort",

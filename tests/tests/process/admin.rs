@@ -260,7 +260,8 @@ async fn brokers_name_their_cluster_and_whether_they_seal_what_they_store() {
     assert_eq!(clusters.len(), 1, "{clusters:?}");
 }
 
-/// Returns a broker's events after the id `after` in the query, or else its newest events.
+/// Returns a page of a broker's events. If `query` has an `after` id, the page starts after that
+/// event. Otherwise it has the newest events.
 async fn list(cluster: &Common, via: u32, query: &str) -> Value {
     let content = Content::default().with("accept", "application/json");
     let url = format!("{}/admin/events?{query}", cluster.url(via));
@@ -576,7 +577,8 @@ async fn a_thousand_topics_of_one_request_take_few_images() {
                 .iter()
                 .all(|result| result["done"]["created"] == true)
     );
-    // Other tests change things at the same time.
+    // The limit below is generous, because other tests change the cluster metadata at the same
+    // time.
     let images = version().await - before;
     eprintln!("1,000 topics of one request: {took:?}, {images} images");
     assert!(images < 500, "{images} images");

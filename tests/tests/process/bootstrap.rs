@@ -1,4 +1,5 @@
-//! An empty broker that is configured as the only voter creates no second cluster.
+//! Tests that a broker with an empty volume does not create a second cluster, even if it is
+//! configured as the only voter.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -20,7 +21,8 @@ async fn stopped_without_first_volume() -> (Arc<Cluster>, Topic) {
     (cluster, topic)
 }
 
-/// Starts the empty broker alone, and the others once it has logged why it waits.
+/// Starts only the empty broker, and waits until it logs `reason` for not creating a cluster. Then
+/// starts the other brokers, and checks that the empty broker rejoins them.
 async fn waits_and_rejoins(cluster: &Cluster, topic: &Topic, reason: &str) {
     cluster.start_broker(1);
     eventually("the broker logs why it waits", READY_DEADLINE, async || {

@@ -246,7 +246,8 @@ async fn a_second_subscriber_of_the_group_goes_on_behind_the_first() {
     }
 }
 
-/// Starts a worker and waits until it reports that it is reading or waiting for a partition.
+/// Starts a `pubsub subscribe` process, and waits until its standard error contains `says`. That
+/// text shows that it is reading or waiting for a partition.
 async fn worker(
     cluster: &Cluster,
     topic: &str,
@@ -624,7 +625,8 @@ async fn a_flipped_bit_is_mended_from_another_replica_and_no_reader_is_given_it(
         topic.publish(1, format!("value-{n:03}")).await;
     }
     topic.equal_log(&cluster.ids()).await;
-    // The check itself is the first reader of every complete replica.
+    // No client reads the corrupt replica beforehand, so `pubsub check` is the first to encounter
+    // the corruption.
     let output = damaged_check(&cluster, &topic, |data| flip(data, "value-037")).await;
     assert!(
         matches!(output.status.code(), Some(0 | 1)),

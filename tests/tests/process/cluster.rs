@@ -95,7 +95,8 @@ async fn a_topic_created_through_any_broker_takes_records_through_every_other_at
     }
 }
 
-/// The previous release has no typed requests between brokers. Its newest frame kind is 8.
+/// Simulates the previous release by limiting brokers to link frame kinds up to 8. That release has
+/// no typed requests between brokers.
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_of_two_releases_answer_each_others_clients_while_one_after_the_other_is_upgraded()
 {
@@ -128,7 +129,8 @@ async fn brokers_of_two_releases_answer_each_others_clients_while_one_after_the_
     }
 }
 
-/// Makes each kind of change through one broker, and reads a partition that only another one holds.
+/// Makes each kind of change through broker `via`, and reads a partition of which that broker has
+/// no replica.
 async fn use_forwarded_operations(cluster: &Cluster, via: u32, name: &str) {
     let send = async |operation: String, body: Value, status: u16| {
         let (method, path) = operation.split_once(' ').unwrap();
@@ -725,8 +727,8 @@ async fn a_broker_that_comes_back_is_ready_once_it_is_in_sync_again() {
     assert!(isr.contains(&victim), "ready, and not in sync: {isr:?}");
 }
 
-/// Adds `count` topics to the metadata of a stopped broker, each with a 4 KB owner, which earlier
-/// releases allowed.
+/// Adds `count` topics to the metadata of a stopped broker. Each topic has a 4 KB owner field, a
+/// size that earlier releases allowed.
 fn add_topics(meta: &Path, count: u32) {
     let connection = rusqlite::Connection::open(meta).unwrap();
     let image: Vec<u8> = connection
@@ -768,7 +770,8 @@ async fn a_cluster_whose_metadata_is_larger_than_a_request_starts_and_brings_oth
     let cluster = Cluster::ready(Settings::default()).await;
     cluster.ids().into_iter().for_each(|id| cluster.kill9(id));
     for id in [2, 3] {
-        // The earlier format has one copy of the metadata, and no digest.
+        // Downgrade to the earlier format so that the file can be edited. That format has only one
+        // copy of the metadata, and no digest.
         let mut downgrade =
             std::process::Command::new(pubsub_tests::cluster::process::binary("pubsub"));
         assert!(
@@ -786,7 +789,8 @@ async fn a_cluster_whose_metadata_is_larger_than_a_request_starts_and_brings_oth
         .ids()
         .into_iter()
         .for_each(|id| cluster.start_broker(id));
-    // Broker 1 is ready only once it votes again, which this test does not need.
+    // Don't wait for broker 1 to be ready. It is ready only once it is a voter again, which this
+    // test does not need.
     let listed = eventually(
         "broker 1 has the metadata",
         Duration::from_secs(90),

@@ -41,8 +41,9 @@ async fn left(topic: &Topic, id: u32) -> anyhow::Result<Vec<(u64, Value)>> {
         .collect())
 }
 
-/// Returns whether a log is compacted. As many records as survived the last round may accumulate
-/// before the next one, and the newest batch is never compacted.
+/// Returns whether the records in `left` are a compacted log that contains `newest`. Some
+/// superseded records may remain: the next compaction round starts only after the log has doubled,
+/// and the newest batch is never compacted.
 fn is_compacted(left: &[(u64, Value)], newest: &[(u64, Value)]) -> bool {
     newest.iter().all(|record| left.contains(record)) && left.len() <= 2 * newest.len() + 1
 }

@@ -111,7 +111,8 @@ async fn a_topic_says_how_batches_are_compressed_that_come_plain() {
             .unwrap()
             .expect(200);
         assert_eq!(altered["config"]["compression"], compression);
-        // The leader may be another broker, which learns of the setting slightly later.
+        // Retry, because the leader may be another broker, which learns of the new setting slightly
+        // later.
         let publish = async || {
             let content = Content::of(BATCH_MEDIA_TYPE, plain.bytes().to_vec());
             let answer = topic.post(via, "", content).await?.expect(200);

@@ -1,5 +1,5 @@
-//! Calls every route of the contract in the request forms of the system that this one replaces, and
-//! checks the response fields.
+//! Calls every route of the API contract with the request formats of the system that Pubsub
+//! replaces, and checks the response fields.
 
 use anyhow::{Context, bail};
 use base64::Engine;

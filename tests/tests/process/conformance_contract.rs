@@ -263,8 +263,9 @@ struct World {
     cluster: Common,
     /// Two partitions on two brokers, with three records in each.
     topic: Topic,
-    /// One partition on two brokers that must both store each record. `follower` is the replica
-    /// that does not lead, and `stranger` has no replica.
+    /// A topic with one partition and two replicas, both of which must store each record.
+    /// `follower` is the broker with the non-leading replica, and `stranger` is the broker without
+    /// a replica.
     pair: Topic,
     follower: u32,
     stranger: u32,
@@ -337,7 +338,8 @@ impl World {
         }
     }
 
-    /// Creates or renews the membership that the cases conflict with.
+    /// Creates or renews the membership of consumer `c` in `group`. Some cases expect a conflict
+    /// with that membership.
     async fn hold(&self) {
         self.single
             .subscribe(1, &self.group, "c")
@@ -346,7 +348,8 @@ impl World {
             .expect(200);
     }
 
-    /// Returns a URL at a broker that varies with the path.
+    /// Returns the URL for a path. The broker is chosen by the path's length, which spreads the
+    /// cases over all brokers.
     fn url(&self, rest: &str) -> String {
         let spread = u32::try_from(rest.len() % 3).unwrap() + 1;
         format!("{}/v1{rest}", self.cluster.url(spread))
@@ -1969,8 +1972,8 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
             .map(drop)
     })
     .await;
-    // The recovery operations are for brokers that can't join their cluster, so they do not wait
-    // for one.
+    // Skip the recovery operations. They are meant for brokers that can't join their cluster, so
+    // they work without a cluster.
     let needs_one = |operation: &&Operation| {
         operation.errors().contains(&(503, ErrorCode::Unavailable))
             && !operation.path.ends_with("/found-anew")
@@ -2028,7 +2031,8 @@ async fn publishes_are_refused_for_certain_without_replicas_or_room() {
     topic.publish(1, "all are there").await;
     let leader = topic.leader().await;
     cluster.kill9(cluster.others(leader)[0]);
-    // Until the leader learns of the failure, the outcome of a publish is unknown.
+    // Retry until the leader learns that the follower has failed. Before that, a publish has an
+    // unknown outcome instead of being rejected.
     let refused = eventually("the leader knows", Duration::from_secs(30), async || {
         let answer = topic
             .post(leader, "?timeout_ms=1000", Content::json(r#"{"value":1}"#))

@@ -1,5 +1,5 @@
-//! One test for each bug found in the system that this one replaces, except those that need fault
-//! injection (`faults.rs`). Each test fails on that system's behaviour.
+//! One test for each bug found in the system that Pubsub replaces. Each test would fail against
+//! that system. Bugs that need fault injection are tested in `faults.rs`.
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::{eventually, scaled};

@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 const DEADLINE: Duration = Duration::from_secs(30);
 const CONNECTIONS: usize = 1_100;
 
-/// Opens connections that each begin a request, so that the broker's idle timeout does not close
-/// them.
+/// Opens connections and sends the first byte of a request on each, so that the broker's idle
+/// timeout does not close them.
 async fn idle_connections(address: SocketAddr) -> Vec<TcpStream> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -102,7 +102,8 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
             .is_err()
     );
 
-    // A restarted peer needs new connections, and these records need new segments.
+    // Check that broker 1 still has file descriptors for its own work. It needs new connections to
+    // the restarted peer, and new segment files for these records.
     cluster.restart(2);
     cluster.wait_ready().await;
     topic.wait_isr(2, &[1, 2, 3]).await;

@@ -118,7 +118,8 @@ async fn a_cut_off_leader_returns_its_records_but_tells_no_reader_that_there_are
     );
     assert_eq!(topic.replicas(id).await.unwrap()["owner"], Value::Null);
 
-    // As far as this broker knows, no other broker is running.
+    // The broker still serves the records that it has, and stays ready, because it has no evidence
+    // that any other broker is running.
     assert_eq!(
         get(topic.url(id, "records?from=0")).await.expect(200)["records"][0]["value"],
         "before"

@@ -135,7 +135,7 @@ fn flip_size(data: &Path) {
     );
 }
 
-/// Zeroes the page of a segment that has this text.
+/// Overwrites with zeros the segment page that contains `text`.
 fn zero_page(data: &Path, text: &str) {
     for name in inflict::files(data)
         .iter()
@@ -183,7 +183,7 @@ async fn a_flipped_bit_in_a_size_deletes_no_record_and_the_broker_rejoins() {
             );
         } else {
             flip_size(&data);
-            // Retention reads the row when its limit changes.
+            // Change the retention limit, which makes retention read the corrupted row.
             let url = format!("{}/admin/topics/{}", cluster.url(2), topic.name);
             let limit = pubsub_tests::http::Content::json(
                 json!({"retention_bytes": 9_000_000}).to_string(),

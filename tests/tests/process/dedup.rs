@@ -58,8 +58,8 @@ async fn send(topic: &Topic, via: u32, query: &str, key: &str, content: &Content
         .unwrap()
 }
 
-/// Splits a response into the fields that must equal the first response's, and its `duplicate`
-/// flag.
+/// Splits a response into two parts: the fields that must be the same for a repeated request, and
+/// the `duplicate` flag.
 fn result(mut response: Value) -> (Value, bool) {
     let fields = response.as_object_mut().unwrap();
     fields.remove("isr");
@@ -186,7 +186,8 @@ async fn binary_readers_get_ordinary_batches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_request_is_refused_wherever_it_would_go() {
     let cluster = CLUSTER.get().await;
-    // No broker has a replica of another one's partitions.
+    // Each partition has only one replica, so no broker has a local copy of another broker's
+    // partitions.
     let topic = Topic::create(&cluster, 1, "reused", "rf=1&partitions=6&wait=ready").await;
     let first = body(&json!({"value": 1}));
     send(&topic, 1, "partition=0", "a", &first)

@@ -27,7 +27,7 @@ fn wall_ms() -> i64 {
     .unwrap()
 }
 
-/// Publishes with a delay and returns when the records are due.
+/// Publishes with a delay, and returns the time at which the records are due.
 async fn publish_delayed(
     topic: &Topic,
     via: u32,
@@ -160,7 +160,8 @@ async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     }
     let mut number = 0_u32;
     for round in 1..=3 {
-        // Some are due while brokers are down, and most after all are back.
+        // Some records are due while a broker is down, and most are due after all brokers are
+        // running again.
         for (topic, due) in &mut topics {
             for delay_ms in [200, 3_000, 15_000, 20_000, 25_000] {
                 let query = format!("?delay_ms={delay_ms}");

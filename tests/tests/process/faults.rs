@@ -278,8 +278,8 @@ async fn a_controller_that_hears_but_sends_nothing_is_replaced_without_loss() {
     cut_under_load("controller mute for 5 s", &cluster, controller, mute).await;
 }
 
-/// Deletes and recreates a topic while its only replica is cut off from the controller and unaware
-/// of the change.
+/// Deletes and recreates a topic while the broker with its only replica is cut off from the
+/// controller, so that this broker does not learn of the change.
 async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u32) {
     let http = Http::new();
     let controller = cluster.controller().await.0;
@@ -580,8 +580,8 @@ async fn seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_
 }
 
 /// Freezes a follower, publishes, and reads from every broker. Returns whether the follower was
-/// still in sync after the reads. Only in that case is it certain that the published records must
-/// not have been committed.
+/// still in the ISR after the reads. The result of the reads is meaningful only in that case,
+/// because the records can be committed once the follower has left the ISR.
 async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     let topic = Topic::create(cluster, 1, "uncommitted", "rf=3").await;
     let leader = topic.leader().await;
@@ -790,8 +790,8 @@ async fn seed_bug_12_a_hung_leader_is_replaced_and_a_publish_given_up_on_is_not_
     assert!(given_up <= 1, "it was stored {given_up} times: {log:?}");
 }
 
-/// A leader that was stopped and replaced resumes with a request that its successor has already
-/// completed.
+/// A leader is paused and replaced. When it resumes, it receives a request that its successor has
+/// already completed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has() {
     let _alone = alone().await;
@@ -821,7 +821,8 @@ async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has
         topic.post(next, "", sent(1, 3)).await.unwrap().expect(200)["offset"],
         3
     );
-    // The request reaches the old leader before any other message does.
+    // Send the request while the old leader is still paused, so that it arrives before any message
+    // about the new leader.
     let asked = tokio::spawn({
         let (topic, content) = (topic.clone(), sent(1, 3));
         async move { topic.post(leader, "", content).await }

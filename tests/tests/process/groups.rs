@@ -300,7 +300,8 @@ async fn a_consumer_that_is_interrupted_leaves_its_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unavailable_partitions_do_not_hold_up_the_others_of_a_consumer() {
-    /// Longer than the consumer retries a poll before it fails.
+    /// The duration of the outage. It exceeds the time for which the consumer retries a poll before
+    /// failing.
     const OUTAGE: Duration = Duration::from_secs(16);
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
@@ -438,7 +439,8 @@ async fn zombie_consumer_commit() {
     late(&epoch).await;
     two.signal(Signal::INT);
     group.wait_shares(2, &[("one", 1)], TAKEN_OVER).await;
-    // The consumer owns the partition again, but in a newer epoch than when it was stopped.
+    // The consumer owns the partition again, but in a newer epoch, so a commit with its old epoch
+    // must still be rejected.
     late(&epoch).await;
     committed(14).await;
     let again: Vec<String> = one
@@ -453,8 +455,8 @@ async fn zombie_consumer_commit() {
     );
 }
 
-/// Returns group names that are coordinated by the leader of partition 0, which is the coordinator
-/// that the harness finds.
+/// Returns group names that map to partition 0 of `__groups`. The harness can find only the leader
+/// of that partition, which coordinates these groups.
 fn of_first_partition() -> impl Iterator<Item = String> {
     let first =
         |name: &String| partition_of(&Reader::Group(GroupId::try_from(name.clone()).unwrap())) == 0;

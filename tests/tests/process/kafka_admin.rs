@@ -34,7 +34,8 @@ async fn connect(cluster: &Cluster, via: u32) -> Connection {
     Connection::open(cluster.place(via).kafka).await.unwrap()
 }
 
-/// Restarts a broker with an outside port, and returns its address.
+/// Restarts a broker with an outside Kafka port, which serves clients that can reach only one
+/// address. Returns the port's address.
 async fn open_outside_port(cluster: &Cluster, id: u32) -> SocketAddr {
     let address = ports::free();
     cluster.set_environment(

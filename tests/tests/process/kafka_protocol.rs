@@ -93,7 +93,8 @@ fn read_partition<'a, T>(
     topics.into_iter().flatten().next().ok_or(Malformed)
 }
 
-/// Connects to the leader of a topic's first partition, once it knows where the partition ends.
+/// Connects to the leader of a topic's first partition, once that leader can report the partition's
+/// end offset.
 async fn to_leader(cluster: &Cluster, topic: &Topic) -> Connection {
     eventually("the leader serves its partition", WAIT_MAX, async || {
         let mut kafka = Connection::open(cluster.place(topic.leader().await).kafka).await?;

@@ -68,7 +68,7 @@ struct Created {
     configs: Configs,
 }
 
-/// Values and sources by name.
+/// The value and source of each setting, by its name.
 #[derive(Debug, Default, PartialEq)]
 struct Configs(BTreeMap<String, (String, i8)>);
 
@@ -226,7 +226,8 @@ fn read_result(from: &mut Reader<'_>) -> Result<i16, Malformed> {
         .0)
 }
 
-/// Reads a flexible response with one result, to its last byte.
+/// Reads a flexible-version response that has exactly one result, and checks that no bytes are left
+/// over.
 fn only<T>(response: &[u8], mut read: impl FnMut(&mut Reader<'_>) -> Result<T, Malformed>) -> T {
     let mut from = Reader::new(response, true);
     let _throttle_ms = from.i32().unwrap();

@@ -30,8 +30,8 @@ fn settings() -> Settings {
     }
 }
 
-/// Creates a topic with a partition for each broker to lead, and starts a producer. The topic's
-/// name also serves as the transactional id and as a group name.
+/// Creates a topic with three partitions, so that each broker leads one, and starts a producer. The
+/// topic's name also serves as the transactional id and as a group name.
 async fn start(cluster: &Arc<Cluster>, version: Version) -> (String, Transactor) {
     let topic = Topic::create(cluster, 1, "transacted", "partitions=3&wait=ready").await;
     topic.leader().await;
@@ -179,7 +179,7 @@ async fn a_transaction_that_times_out_is_aborted_and_its_producer_can_start_agai
         let (name, mut producer) = start(&cluster, version).await;
         assert_eq!(producer.start(900_001).await.unwrap(), 50);
         assert_eq!(producer.start(1_000).await.unwrap(), 0);
-        // On a slow machine, the transaction times out before this write.
+        // This write may fail, because on a slow machine the transaction can time out first.
         let (code, _) = producer
             .produce(&name, 0, &[Record::of("timed out")])
             .await
@@ -270,7 +270,8 @@ async fn a_producer_can_change_to_version_2_between_transactions() {
     let (name, mut producer) = start(&cluster, Version::One).await;
     write(&mut producer, &name, 0, "one").await;
     producer.commit().await.unwrap();
-    // The Java client requests a new epoch when it detects the feature.
+    // Switch to version 2 and request a new epoch, as the Java client does when it detects that the
+    // brokers support that version.
     producer.version = Version::Two;
     assert_eq!(producer.start(900_000).await.unwrap(), 0);
     write(&mut producer, &name, 0, "two").await;

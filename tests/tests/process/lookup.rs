@@ -304,7 +304,8 @@ async fn a_new_leader_answers_and_a_partition_without_a_leader_fails_the_lookup(
     for via in [2, 3] {
         assert_eq!(value(&replicated, via, "a").await, "new");
     }
-    // The key's partition has a leader, but another partition could hold a newer record.
+    // The lookup must fail although the key's partition has a leader, because an offline partition
+    // could hold a newer record.
     Http::new()
         .get(&spread.url(2, "keys/a"))
         .await

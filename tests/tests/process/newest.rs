@@ -57,7 +57,8 @@ async fn a_follower_serves_a_read_while_its_leader_is_silent() {
     topic.settle().await;
     let leader = topic.leader().await;
     let follower = cluster.others(leader)[0];
-    // Without a majority, no new leader can end the wait.
+    // Pause both other brokers. Without a majority no new leader can be elected, so the follower
+    // must respond without hearing from a leader.
     cluster
         .others(follower)
         .into_iter()

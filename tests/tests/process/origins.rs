@@ -74,7 +74,8 @@ async fn a_page_from_elsewhere_changes_nothing() {
         .expect_problem(403, "FOREIGN_ORIGIN");
 }
 
-/// Returns the origin that a browser would let read the response.
+/// Returns the response's `Access-Control-Allow-Origin`, which is the origin that a browser would
+/// allow to read the response.
 async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
     let content = headers
         .iter()
@@ -88,7 +89,8 @@ async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
         .map(|origin| origin.to_str().unwrap().to_owned())
 }
 
-/// The console switches to another broker when its own is down.
+/// A page served by one broker must be able to call the others, because the console switches to
+/// another broker when its own is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() {
     let cluster = Cluster::ready(Settings::default()).await;
@@ -100,8 +102,8 @@ async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() 
         shown_to(&leader, &own).await.as_deref(),
         Some(page.as_str())
     );
-    // Another program on this machine, the same address with another scheme, and a foreign name
-    // that resolves to the broker.
+    // These must be rejected: a page from another program on this machine, the broker's address
+    // with another scheme, and a foreign host name that resolves to the broker.
     let secure = page.replace("http:", "https:");
     for (origin, host) in [
         ("http://127.0.0.1:9", None),

@@ -113,7 +113,7 @@ async fn a_controller_whose_syncs_hang_stops_claiming_the_role_and_sends_adminis
     let (http, url) = (Http::new(), cluster.url(hung));
 
     cluster.hang_syncs(hung);
-    // This change blocks its control plane.
+    // This metadata change needs a disk sync, so it blocks the hung broker's control plane.
     let create = format!("{url}/admin/topics?name=late&rf=2&timeout_ms=1000");
     assert_ne!(http.post(&create).await.unwrap().status / 100, 2);
     await_faults(
@@ -161,7 +161,8 @@ async fn a_broker_whose_syncs_hang_exits_without_the_shutdown_watchdog() {
     let (cluster, topic, hung, controller) = start(Settings::with_sync_faults()).await;
 
     cluster.hang_syncs(hung);
-    // The change of the ISR blocks its control plane too.
+    // The hung broker has to sync the metadata change that shrinks the ISR, which blocks its
+    // control plane too.
     topic.wait_isr(controller, &cluster.others(hung)).await;
     let status = cluster.sigterm_within(hung, TIMEOUT).await.unwrap();
 

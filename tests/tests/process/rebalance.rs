@@ -39,7 +39,7 @@ async fn even(admin: &Admin, count: usize) -> RebalancePlan {
     eventually("replicas and leaders are even", DEADLINE, look).await
 }
 
-/// Waits until no voter shows the address of a broker any more.
+/// Waits until none of the voters shows the address of broker `id` any more.
 async fn assert_unknown(cluster: &Cluster, id: u32) {
     for via in 1..=3 {
         let look = || async {
@@ -128,7 +128,7 @@ async fn three_brokers_become_five_and_three_again_without_losing_a_record() {
         load.stop().await.check(&topic.equal_log(&[1, 2, 3]).await);
     }
 
-    // One returns with its old volume, the other with a new one.
+    // Broker 4 returns with its old volume, and broker 5 with a new one.
     cluster.wipe(5);
     [4, 5].into_iter().for_each(|id| cluster.start_broker(id));
     cluster.wait_ready().await;

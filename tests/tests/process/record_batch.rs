@@ -1,5 +1,5 @@
-//! The test vector of `docs/internals/record-batch.md`: writers and readers of the format can check
-//! themselves against it.
+//! Checks the test vector in `docs/internals/record-batch.md`, which other implementations of the
+//! format can use to verify themselves.
 
 use bytes::Bytes;
 use pubsub_core::ids::LeaderEpoch;
@@ -156,8 +156,8 @@ fn the_documented_compressed_batch_is_read_and_written() {
     let documented = Batch::decode(Bytes::from(documented(1))).unwrap();
     assert_eq!(documented.compression(), Some(Compression::Lz4));
     assert_eq!(documented.plain().unwrap(), plain);
-    // Other compressors may find different matches, so the compressed bytes themselves are not
-    // guaranteed.
+    // Check only the round trip. The compressed bytes may differ from the documented ones, because
+    // LZ4 compressors can choose different matches.
     assert_eq!(
         plain.compressed(Compression::Lz4).unwrap().plain().unwrap(),
         plain

@@ -1,5 +1,5 @@
-//! Records between the Kafka protocol and HTTP, on real brokers. Acknowledged records are stored,
-//! stored records can be read, and copies are exact.
+//! Records that pass between the Kafka protocol and HTTP, on real brokers. Acknowledged records
+//! must be stored, stored records must be readable, and copies must be exact.
 
 mod copies;
 mod expansion;

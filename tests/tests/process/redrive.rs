@@ -100,7 +100,8 @@ impl Queue {
         jobs
     }
 
-    /// Reports jobs in one of the lists of an acknowledgement.
+    /// Acknowledges jobs by putting their receipts into the field `list` of the request, such as
+    /// `done` or `dead`.
     async fn report(&self, list: &str, jobs: &[Value]) {
         let receipts: Vec<&Value> = jobs.iter().map(|job| &job["receipt"]).collect();
         let ack = json!({"topic": self.topic.name, "group_id": self.group, list: receipts, "reason": "broken"});
@@ -152,8 +153,8 @@ impl Queue {
         )
     }
 
-    /// Returns the dead letter that a broker writes for the job at an offset, whose value is that
-    /// offset.
+    /// Returns the dead letter that a broker would write for the job at `offset`. The job's value
+    /// is assumed to equal its offset.
     fn letter(&self, partition: u64, offset: u64) -> Value {
         let headers = json!({
             "dead-letter-group": self.group, "dead-letter-topic": self.topic.name,
@@ -447,7 +448,8 @@ async fn redrive_many(count: u64) {
         "{redriven} redriven, {late} written meanwhile"
     );
     assert_eq!(queue.list(false, 1_000).await.len() as u64, late);
-    // One request is enough, although there are more dead letters than one request may read.
+    // Redriving the late dead letters takes only one request, although the total number of dead
+    // letters exceeds what one request may read.
     let again = queue.call(&route, json!({"topic": queue.topic.name})).await;
     assert_eq!(
         (

@@ -60,8 +60,8 @@ fn replace_volume(cluster: &Cluster, id: u32) {
     cluster.start_broker(id);
 }
 
-/// Returns a cluster whose first broker has just refilled a new volume, and a topic with 100
-/// records.
+/// Returns a cluster and a topic with 100 records. The first broker has a new volume, and has just
+/// replicated the records to it.
 async fn refilled() -> (Arc<Cluster>, Topic) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "kept", "rf=3").await;
@@ -144,7 +144,7 @@ async fn two_replaced_volumes_are_recovered_by_the_printed_command_or_the_route(
                 .context(plan)
         })
         .await;
-        // For a few seconds gossip still shows broker 2 on its old volume.
+        // Retry, because for a few seconds gossip still shows broker 2 with its old volume.
         eventually("the recovery is accepted", DEADLINE, async || {
             if by_route {
                 let url = format!("{}/admin/brokers/3/recover", cluster.url(3));

@@ -16,7 +16,8 @@ use std::time::Duration;
 static CLUSTER: Shared = Shared::new(Settings::default);
 /// A cluster whose brokers are killed.
 static BROKEN: Shared = Shared::new(Settings::default);
-/// A broker whose streams no other test opens.
+/// A single broker that is reserved for the test of the stream limit, so that no other streams
+/// count against the limit.
 static ONE: Shared = Shared::new(|| Settings {
     brokers: 1,
     voters: vec![1],

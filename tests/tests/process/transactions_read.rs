@@ -46,7 +46,8 @@ impl Log {
         }
     }
 
-    /// Commits 0 and 1, aborts 3 and 4, publishes 6 over HTTP, commits 7 and 8, and aborts 10. The
+    /// Creates a log with these offsets: 0 and 1 are committed, 3 and 4 are aborted, 6 is published
+    /// over HTTP, 7 and 8 are committed, and 10 is aborted. The other offsets are markers, and the
     /// log ends at 12.
     async fn mixed(cluster: &Arc<Cluster>, query: &str) -> Self {
         let log = Self::create(cluster, query).await;

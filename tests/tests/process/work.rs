@@ -287,7 +287,7 @@ async fn records_of_a_dead_worker_are_out_again_soon() {
     .await;
     assert_eq!(again["records"][0]["attempt"], 2);
     let after = begun.elapsed();
-    // The timeout is 30 s on the broker's clock, which is rounded.
+    // The timeout is 30 seconds. Allow one second less, because the broker's clock is rounded.
     assert!(
         after >= Duration::from_secs(29),
         "{after:?} is within the visibility timeout"

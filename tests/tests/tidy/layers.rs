@@ -48,9 +48,10 @@ const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::Rights::sees",
     "pubsub_core::access::Rights::is_administrator",
 ];
-/// The methods of `Rights` and `Principal` that make a decision. They are matched by name, because
-/// types are not known here. `allow` and `may` are missing because they are common names, and their
-/// arguments are already covered. The service's own checks are private to it.
+/// The methods of `Rights` and `Principal` that make an authorization decision. They are matched by
+/// name, because this check has no type information. `allow` and `may` are omitted because those
+/// names are common, and `GRANT_PATHS` already covers the types of their arguments. The service's
+/// own checks are omitted because they are private to the service.
 const GRANT_METHODS: &[&str] = &[
     "sees",
     "is_administrator",
@@ -137,8 +138,8 @@ pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     found
 }
 
-/// Returns the paths between adapters and tasks, and those by which `http` or `kafka` bypass the
-/// service.
+/// Returns the references that bypass the service: those between adapters and tasks, and those from
+/// `http` or `kafka` to the layers below the service.
 pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         let sideways = ENTRY_POINTS.contains(&user) && ENTRY_POINTS.contains(&used);
@@ -174,7 +175,8 @@ pub(crate) fn grant_checks(modules: &Modules) -> Vec<String> {
     )
 }
 
-/// Returns a broker whose modules are empty, except for one file.
+/// Returns the modules of a synthetic broker crate, in which the file at `path` contains `text` and
+/// all other files are empty.
 fn fixture(path: &str, text: &str) -> Modules {
     let tops = LAYERS
         .concat()

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// followed forever.
 const IMPORTS_MAX: u8 = 6;
 
-/// The files of a crate by module path, without those that only tests compile. The path of the root
-/// is empty.
+/// The files of a crate by module path, excluding files that are compiled only for tests. The root
+/// module has the empty path.
 pub(crate) struct Modules(pub(crate) BTreeMap<Segments, Source>);
 
 /// The item that a path refers to.
@@ -60,11 +60,11 @@ impl Modules {
         self.0[module].paths.iter().map(resolve).collect()
     }
 
-    /// Resolves a path in `scope` for the module `user`. Returns `None` if `scope` does not know
-    /// its first name.
+    /// Resolves `path`, looked up in the module `scope`, on behalf of the module `user`. Returns
+    /// `None` if the path's first segment is not defined in `scope`.
     ///
     /// Imports are followed in `user` and its ancestors, so `super::Name` cannot hide where `Name`
-    /// comes from. What another module re-exports counts as part of that module.
+    /// comes from. An item that another module re-exports counts as part of that module.
     fn resolve(
         &self,
         user: &[String],
@@ -104,7 +104,8 @@ impl Modules {
             })
     }
 
-    /// Returns the imports that are part of a cycle. A module and its parts may use each other.
+    /// Returns the imports that are part of a cycle. Imports between a module and its submodules
+    /// are allowed.
     pub(crate) fn cycles(&self) -> Vec<String> {
         let mut edges = BTreeMap::new();
         for name in self.0.keys() {

@@ -73,7 +73,8 @@ fn attributes(item: &syn::Item) -> &[Attribute] {
 }
 
 impl Collector {
-    /// Makes a path relative to the file: in an inline module, the first `super` stays in the file.
+    /// Makes a path relative to the file's module. Inside an inline module, a leading `super` still
+    /// refers to the same file, so it is replaced with `self`.
     fn relative_to_file(&self, mut path: Segments) -> Segments {
         let inside = path
             .iter()
@@ -87,7 +88,8 @@ impl Collector {
     }
 
     fn add(&mut self, path: Segments) {
-        // A single lowercase name is most often a variable, which may be named like a module.
+        // Ignore a path that is a single lowercase name. It is usually a variable, which may have
+        // the same name as a module.
         if path.len() > 1
             || path
                 .first()
@@ -197,7 +199,7 @@ impl Visit<'_> for Collector {
                     self.add(std::mem::take(&mut path));
                     self.visit_token_stream(&group.stream());
                 }
-                // As in `#[serde(with = "crate::name")]`.
+                // A string literal may contain a path, as in `#[serde(with = "crate::name")]`.
                 TokenTree::Literal(literal) => {
                     let text = literal.to_string();
                     if text.starts_with("\"crate::") || text.starts_with("\"super::") {

@@ -12,12 +12,13 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The topics that operations name. The dead-letter topic of topic `n` is topic `n + TOPICS`.
+/// The number of topics that operations can address. The dead-letter topic of topic `n` is topic
+/// `n + TOPICS`.
 pub(super) const TOPICS: usize = 2;
 pub(super) const ATTEMPTS_MAX: u64 = 2;
 
-/// The outcome of a `/take` is unknown, so jobs may be in flight whose receipts the test does not
-/// have. That is not a bug, but it ends the run.
+/// The error that ends a run when the outcome of a `/take` is unknown. Jobs may then be in flight
+/// without the test having their receipts. It does not indicate a bug.
 #[derive(Debug)]
 pub(super) struct Undecided;
 
@@ -45,8 +46,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Returns the combinations that were reached, or the error and the number of operations that
-    /// led to it.
+    /// Runs all operations. Returns the feature combinations that were reached or, on failure, the
+    /// number of operations that ran and the error.
     pub(super) async fn all(
         caller: &Caller,
         operations: &[Operation],
@@ -94,7 +95,8 @@ impl Run {
             self.create(topic, Protocol::Http, 1 + topic, topic == 1)
                 .await?;
             let Topic { name, queues, .. } = &self.topics[topic];
-            // No job times out during a run, however slow the machine is.
+            // Use a one-hour acknowledgement timeout, so that no job times out even on a slow
+            // machine.
             let settings =
                 json!({"topic": name, "max_attempts": ATTEMPTS_MAX, "ack_wait_ms": 3_600_000});
             for Queue { group, .. } in queues {
@@ -233,7 +235,8 @@ impl Run {
         }
     }
 
-    /// Sends a Kafka request that is safe to repeat, until its error code is not a retriable one.
+    /// Sends a Kafka request, and retries it while its error code is retriable. The request must be
+    /// safe to repeat.
     pub(super) async fn kafka(&self, api: Api, request: &Request) -> Result<Response> {
         let mut next_broker = self.brokers();
         until(&format!("{api:?} of {}", request.topic), async || {

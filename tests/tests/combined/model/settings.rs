@@ -1,4 +1,4 @@
-//! Changes of topic settings, and the publishes that they forbid.
+//! Changes to topic settings, and the publishes that brokers must reject because of those settings.
 
 use super::operation::Protocol;
 use super::record::Expected;
@@ -71,9 +71,9 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Returns whether a batch exceeds the topic's limit, after checking that the broker refuses
-    /// it. With `murmur2`, the broker must also refuse a key over HTTP in any partition but its
-    /// own.
+    /// Returns whether a batch exceeds the topic's size limit, and if so, checks that the broker
+    /// rejects it. If the topic uses `murmur2`, also checks that the broker rejects an HTTP publish
+    /// of a keyed record to a partition that the key does not hash to.
     pub(super) async fn is_refused(
         &mut self,
         topic: usize,

@@ -23,7 +23,7 @@ pub(super) struct Topic {
     /// The consumer group's next offset in each partition, with its metadata.
     pub(super) commits: BTreeMap<usize, (usize, String)>,
     pub(super) queues: [Queue; 2],
-    /// The publishes whose idempotency keys it remembers.
+    /// The publishes whose idempotency keys the topic must still remember.
     pub(super) keyed: Vec<Keyed>,
     /// Delayed records that do not come due during the run, by their id.
     pub(super) scheduled: BTreeMap<String, Expected>,
@@ -41,7 +41,7 @@ pub(super) struct Log {
 #[derive(Default)]
 pub(super) struct Queue {
     pub(super) group: String,
-    /// Records that are not listed have never been delivered.
+    /// The state of each job, by position. Records that are not listed have never been delivered.
     pub(super) jobs: BTreeMap<Position, Job>,
     /// Receipts that must no longer have any effect.
     pub(super) expired: Vec<(Position, String)>,
@@ -121,8 +121,8 @@ impl Topic {
             .collect()
     }
 
-    /// Returns the newest record of a key that a lookup sees, which may come after an open
-    /// transaction.
+    /// Returns the position of the record that a key lookup must return: the newest visible record
+    /// with that key, even if it comes after an open transaction.
     pub(super) fn newest(&self, key: Option<&[u8]>) -> Option<Position> {
         let logs = self.partitions.iter().enumerate();
         let all = logs.flat_map(|(index, log)| {
@@ -234,7 +234,7 @@ impl Topic {
             .any(|other| in_flight.contains(other))
     }
 
-    /// Returns whether a worker is certain to receive a job.
+    /// Returns whether the next take from this queue must return at least one job.
     pub(super) fn must_deliver(&self, queue: usize) -> bool {
         let in_flight = self.queues[queue].in_flight();
         self.unfinished(queue).into_iter().any(|position| {
@@ -285,8 +285,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the lower and upper bound of a queue's lag. They differ by the records that the
-    /// queue skips once it reaches them.
+    /// Returns the lower and upper bound of a queue's lag. Only the upper bound counts records that
+    /// the queue will skip when it reaches them, such as markers and compacted records.
     pub(super) fn queue_lag(&self, queue: usize) -> (usize, usize) {
         let jobs = &self.queues[queue].jobs;
         let least = self

@@ -1,4 +1,4 @@
-//! The tenant that owns a run's topics. Every operation is therefore checked against its quotas,
+//! The tenant that owns a run's topics. Every operation is checked against the tenant's quotas,
 //! which are either just sufficient or very large.
 
 use super::lifecycle::{PARTITIONS_MAX, POLICY_VIOLATION};

@@ -18,7 +18,8 @@ pub(super) struct Transaction {
     producer: Option<(Transactor, Version)>,
     is_open: bool,
     partitions: BTreeSet<(usize, usize)>,
-    /// Its next offsets for the consumer group, unless they were committed directly since.
+    /// The pending offsets of the consumer group in this transaction. An offset is omitted if a
+    /// commit outside the transaction has since replaced it.
     pub(super) offsets: BTreeMap<(usize, usize), (usize, String)>,
 }
 
@@ -196,8 +197,9 @@ impl Run {
         }
     }
 
-    /// Commits the transaction after these topics were recreated. The commit must not affect the
-    /// new topics. The producer's sequences are then invalid.
+    /// Commits the open transaction after `topics` were recreated. The commit must not affect the
+    /// new topics. The producer is then discarded, because its sequence numbers are no longer
+    /// valid.
     pub(super) async fn commit_without(&mut self, topics: &[usize]) -> Result<()> {
         self.transaction
             .partitions

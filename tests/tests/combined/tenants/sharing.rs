@@ -126,8 +126,8 @@ impl Sharing {
 async fn the_same_producer_id_is_another_producer_in_each_tenant() -> Result<()> {
     let cluster = CLUSTER.get().await;
     let it = Sharing::new(&cluster, "producers").await?;
-    // Each caller has a lower epoch than the previous one, which would fence it if they shared the
-    // id. The later rounds are retries.
+    // Each caller has a lower epoch than the previous caller, so it would be fenced if they shared
+    // the producer id. The rounds after the first are retries.
     for via in cluster.ids() {
         for (caller, epoch, offset) in [(&it.b, 2, 0), (&it.plain, 1, 2), (&it.a, 0, 4)] {
             assert_eq!(it.publish(caller, via, epoch).await?, offset);

@@ -75,7 +75,8 @@ async fn start_server() -> Namespace {
     namespace
 }
 
-/// Installs a release with suspended backups, whose operator creates two empty topics and a queue.
+/// Installs a release whose backup schedule is suspended, and has its operator create two empty
+/// topics and a queue.
 async fn install() -> Arc<Release> {
     let settings = format!(
         "crds.install=false,tls.enabled=true,backup.schedule=* * * * *,backup.suspend=true,backup.destination={URL},\
@@ -118,7 +119,8 @@ async fn job(namespace: &Namespace, line: &str) -> (bool, String) {
     let mut job = namespace.call(create).json().await.unwrap();
     job["spec"]["backoffLimit"] = 0.into();
     job["spec"]["template"]["spec"]["containers"][0]["args"] = line.split(' ').collect();
-    // The CronJob would delete it as part of its history.
+    // Remove the owner reference. Otherwise the CronJob would delete this Job when it prunes its
+    // history.
     job["metadata"]["ownerReferences"] = json!([]);
     namespace.apply(&job).await.unwrap();
     let object = format!("job/{name}");
@@ -199,8 +201,8 @@ async fn scheduled_backup(release: &Release) {
     .await;
 }
 
-/// Makes the S3 server reject a backup after its first objects, and then stops the server during
-/// another backup.
+/// Simulates two S3 failures. The server first rejects a backup after accepting a few of its
+/// objects, and is then stopped during another backup.
 async fn outage(namespace: &Namespace, server: &Namespace) {
     let info = garage(server, vec!["bucket", "info", s3::BUCKET])
         .run()
@@ -310,7 +312,8 @@ async fn groups_and_queues_continue_after_the_namespace_is_deleted_and_a_schedul
         "bytes of the first backup, and uploaded by the second",
         (first, uploaded),
     );
-    // Besides new records, only the file of a topic's consumers can have changed.
+    // Apart from new records, the second backup may upload only the small file that describes a
+    // topic's consumers.
     assert!(
         uploaded > 0 && uploaded <= size - first + 1_000,
         "{uploaded} of {size} bytes after {first}"

@@ -65,8 +65,8 @@ fn counts(brokers: &[Value], field: &str) -> Vec<usize> {
         .collect()
 }
 
-/// Waits until the operator is done, and each broker's replicas and leaders are within 10 % of the
-/// mean.
+/// Waits until the operator has finished scaling, and each broker's replica count and leader count
+/// are within 10% of the mean.
 async fn settles_at(release: &Release, size: usize, began: Instant) {
     reports(release, "readyBrokers", &size.to_string()).await;
     let is_even = |counts: Vec<usize>| {
@@ -185,7 +185,8 @@ async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and
             .await;
     }
 
-    // Kind's storage cannot expand volumes, but the StatefulSet is replaced each time.
+    // Kind's storage cannot expand volumes. The operator still replaces the StatefulSet on each
+    // change of the size.
     set(release, "persistence.size=20Gi").await;
     reports(release, "volumes", "ExpansionRefused").await;
     reports(release, "readyBrokers", "3").await;

@@ -19,7 +19,8 @@ async fn delete_first_pod(release: &Release) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn an_empty_broker_rejoins_after_a_rollback_to_a_single_founder() {
-    // This test needs its own history of revisions. The next one installs the shared release again.
+    // This test needs its own history of Helm revisions, so it removes the shared release. The next
+    // test reinstalls that release.
     let mut shared = crate::RELEASE.lock().await;
     *shared = None;
     forget(NAMESPACE).await;
@@ -59,7 +60,7 @@ async fn an_empty_broker_rejoins_after_a_rollback_to_a_single_founder() {
     delete_first_pod(&release).await;
     topic.wait_isr(1, &ALL).await;
 
-    // The status is cleared so that the next one is known to come from the restarted operator.
+    // Clear the status, so that the next status is known to come from the restarted operator.
     let operator = namespace.call([
         "delete",
         "pod",
@@ -102,7 +103,8 @@ async fn records_outlive_the_topic_crd() {
     assert_eq!(topic.equal_log(&ALL).await.len(), 1);
 }
 
-/// Applies the chart's Topics for a list of one topic, and prunes the others.
+/// Renders the chart's Topic objects with `topic` as the only topic, applies them, and prunes all
+/// other Topic objects.
 async fn apply_only(release: &Release, topic: &str) {
     let chart = checkout("charts/pubsub");
     let values = format!("crds.install=false,auth.existingSecret=unused,topics[0].name={topic}");

@@ -96,7 +96,8 @@ async fn brokers_read_their_zone_from_the_node_where_pods_are_not_told() {
             .await
     };
     label("topology.kubernetes.io/zone=north").await.unwrap();
-    // Kubernetes before 1.35 supplies an empty variable.
+    // Set `PUBSUB_ZONE` to an empty string, which is the value that Kubernetes versions before 1.35
+    // supply.
     let values = [
         "--set-json",
         r#"broker.zoneFromNode=true,broker.extraEnv=[{"name":"PUBSUB_ZONE","value":""}]"#,

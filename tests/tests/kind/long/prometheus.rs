@@ -18,7 +18,8 @@ const IMAGE: &str = "pubsub-prometheus:test";
 const SETTINGS: &str = "crds.install=false,metrics.serviceMonitor.enabled=true,metrics.serviceMonitor.interval=2s,\
                         metrics.prometheusRule.enabled=true";
 const DEADLINE: Duration = Duration::from_secs(120);
-/// These have series only after a fault, or during a Kafka transaction.
+/// Metrics that are absent in this test, because they have series only after a fault or during a
+/// Kafka transaction.
 const ABSENT_HERE: &[&str] = &[
     "pubsub_alarms_total",
     "pubsub_operator_errors_total",
@@ -28,8 +29,9 @@ const ABSENT_HERE: &[&str] = &[
 /// Kind's volumes are on this machine's disk, so this alert may fire legitimately.
 const MACHINE_ALERT: &str = "PubsubVolumeNearlyFull";
 
-/// Defines the Prometheus Operator's CRDs, so that the API server stores its objects. The test does
-/// that operator's work.
+/// Defines the Prometheus Operator's CRDs, so that the API server can store ServiceMonitors and
+/// PrometheusRules. That operator does not run. The test translates these objects into a Prometheus
+/// configuration itself.
 async fn define_resources() {
     for kind in ["ServiceMonitor", "PrometheusRule"] {
         let plural = format!("{}s", kind.to_lowercase());
@@ -225,8 +227,9 @@ fn expressions(rules: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns an expression's selectors, changed to match a healthy cluster and to require the labels
-/// that it groups or joins by.
+/// Returns the series selectors of an expression, with two changes. They are adjusted to match the
+/// series of a healthy cluster, and they require every label that the expression groups or joins
+/// by.
 fn selectors(expression: &str) -> Vec<String> {
     let lists = [" by (", " on ("]
         .into_iter()

@@ -18,7 +18,8 @@ fn object(kind: &str, name: &str, spec: &Value) -> String {
         .to_string()
 }
 
-/// A tenant, with a user who has only `edit` in its namespace, and the token of its pods.
+/// A tenant, with a user who has only the `edit` role in the tenant's namespace. `token` is the
+/// token that the tenant's pods use.
 struct Team {
     namespace: Namespace,
     token: String,

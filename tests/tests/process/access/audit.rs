@@ -1,4 +1,5 @@
-//! The audit log has one line for each change and login, on the broker that the client reached.
+//! The audit log has one line for each change and login. The line is written by the broker that
+//! received the client's request.
 
 use super::{CLUSTER, ask_at, granted, root_json};
 use pubsub_core::kafka::Api;

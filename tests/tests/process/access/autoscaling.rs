@@ -1,5 +1,5 @@
-//! The KEDA sample, followed as KEDA's `metrics-api` scaler would: its URL, token, grant and value
-//! location.
+//! Tests the KEDA sample by acting as KEDA's `metrics-api` scaler, with the sample's URL, token,
+//! grant and value location.
 
 use super::*;
 use serde::Deserialize;

@@ -42,7 +42,8 @@ async fn connect(cluster: &Cluster, token: &str) -> Connection {
         .unwrap()
 }
 
-/// Joins the group and topic of that name as `member`, and returns the generation.
+/// Joins the group `name` with the member id `member`, subscribes to the topic `name`, and returns
+/// the generation.
 async fn join(kafka: &mut Connection, name: &str) -> i32 {
     let mut subscription = Writer::bare();
     subscription.i16(0).i32(1).string(name).i32(-1);
@@ -80,7 +81,8 @@ async fn commit(kafka: &mut Connection, name: &str, offset: i64) -> i16 {
     from.i16().unwrap()
 }
 
-/// Returns the offset and the error code of version 1, which has no code for the whole group.
+/// Sends OffsetFetch version 1, and returns the offset and the partition's error code. That version
+/// has no error code for the whole group.
 async fn fetch_offset(kafka: &mut Connection, name: &str) -> (i64, i16) {
     let response = kafka.call(Api::OffsetFetch, 1, |to| {
         to.string(name).i32(1).string(name).i32(1).i32(0)

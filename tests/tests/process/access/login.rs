@@ -1,5 +1,5 @@
-//! Authentication itself: the cost of callers without a valid token, and the responses that a
-//! starting broker gives to valid ones.
+//! Tests of authentication itself: the load that callers without a valid token can cause, and how a
+//! broker that is still starting responds to valid tokens.
 
 use super::{CLUSTER, account, ask_at, create, granted, root_json, settings};
 use pubsub_core::kafka::Api;
@@ -118,8 +118,8 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
         .push(("PUBSUB_AUDIENCE".to_owned(), "pubsub.test".to_owned()));
     let cluster = Cluster::ready(settings).await;
     create(&cluster, "started").await;
-    // This has the algorithm and subject of a service account token, and no operator has supplied
-    // the keys.
+    // This token has the algorithm and subject of a service account token. The broker cannot verify
+    // it, because no operator has supplied the signing keys.
     let unverifiable = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJzeXN0ZW06c2VydmljZWFjY291bnQ6YTpiIn0.";
     ask_at(&cluster, 1, Some(unverifiable), "GET /session", None)
         .await
@@ -213,7 +213,8 @@ async fn the_session_cookie_stays_below_a_proxys_prefix_and_on_https() {
     }
 }
 
-/// These routes are not in the OpenAPI description, so the tests of every operation miss them.
+/// The console's login routes are not in the OpenAPI description, so the tests that iterate over
+/// all operations do not cover them.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_consoles_routes_give_nothing_without_a_login() {
     let cluster = CLUSTER.get().await;

@@ -93,8 +93,8 @@ async fn run(
     output(command.args(flags).env("PUBSUB_TOKEN", token)).await
 }
 
-/// Creates a topic with one replica of each partition, so that most requests are forwarded, and all
-/// kinds of state.
+/// Creates a topic and fills it with every kind of state that a backup covers. Each partition has
+/// only one replica, so that most requests are forwarded.
 async fn fill(cluster: &Cluster, topic: &str) {
     call(
         cluster,

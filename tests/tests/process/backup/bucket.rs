@@ -1,5 +1,5 @@
-//! Backups in a real S3 server. Every command gets an endpoint on loopback and the tests'
-//! credentials, and no other variable.
+//! Backups in a real S3 server. Every command runs with a cleared environment, to which the test
+//! adds a loopback endpoint and its own credentials.
 
 mod faults;
 mod increments;
@@ -108,7 +108,7 @@ impl World {
         call(&self.cluster, "POST /admin/topics", topic).await;
     }
 
-    /// Publishes one record of about a kilobyte to each of the first partitions.
+    /// Publishes one record of about a kilobyte to each of the first `partitions` partitions.
     async fn publish(&self, topic: &str, partitions: u32, text: &str) {
         for partition in 0..partitions {
             let value = json!({"value": format!("{text:.<1000}")});
@@ -266,8 +266,8 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 
     world.cluster = single_broker().await;
     let new = &world.cluster;
-    // Create objects as the operator would. The new cluster's own backup must not be mistaken for
-    // the one to restore.
+    // Create a topic and a tenant as the operator would, and back up the new cluster. That backup
+    // must not be mistaken for the one to restore.
     world
         .create(json!({"name": "jobs", "owner": {"uid": "new"}, "max_record_bytes": 7000}))
         .await;

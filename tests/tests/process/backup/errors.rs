@@ -88,7 +88,8 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     );
     assert_eq!(records(&cluster, &foreign, 0).await[0]["value"], "mine");
 
-    // Once a topic that was created later has lost a record, retention is known to have run.
+    // Wait until retention has run. A record that expires in a topic created after the restore
+    // proves that it has.
     let later = Topic::create(&cluster, 1, "later", "rf=3&retention_ms=2000").await;
     later.publish(1, "expires").await;
     eventually("retention has run", WAIT_MAX, async || {

@@ -126,7 +126,8 @@ async fn fill_mixed(cluster: &Arc<Cluster>) {
     ];
     for index in 0..3 {
         let query = format!("?partition={index}");
-        // The first Kafka batch of a cluster raises its feature level, and may be stored converted.
+        // Send one batch first, because a cluster's first Kafka batch raises the feature level and
+        // may be stored in converted form.
         produce(cluster, "mixed", index, &kafka[..1]).await;
         let json = json!({"key": "k", "headers": {"b": 1, "a": "x"}, "value": {"n": [index]}});
         topic

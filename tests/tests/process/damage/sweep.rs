@@ -78,7 +78,7 @@ async fn run(seed: usize) {
         await_scrubbed(&cluster, victim).await;
         workload.elect(victim).await;
         assert_eq!(workload.observe(victim).await, expected);
-        // In-memory state may have hidden the corruption so far.
+        // Restart the broker, because its in-memory state may have hidden the corruption so far.
         cluster.restart(victim);
     }
     workload.elect(victim).await;
@@ -121,7 +121,7 @@ async fn await_scrubbed(cluster: &Cluster, id: u32) {
     eventually("the scrubber has read everything", TIMEOUT, async || {
         supervise(cluster, id);
         let passes = super::metric(cluster, id, "scrub_passes_total").await?;
-        // A restart resets the counter.
+        // Count from the lowest value seen, because a restart resets the counter.
         lowest = lowest.min(passes);
         ensure!(passes >= lowest + 2, "{passes} passes");
         Ok(())
@@ -242,8 +242,8 @@ impl Workload {
         }
     }
 
-    /// Returns the state that clients see. Only errors are retried, so the first complete set of
-    /// responses counts.
+    /// Returns the state that clients see. It retries only on errors, so a wrong result is never
+    /// hidden by a retry.
     async fn observe(&self, via: u32) -> Vec<Value> {
         eventually("the broker serves", TIMEOUT, async || {
             supervise(&self.cluster, via);

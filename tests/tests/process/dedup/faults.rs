@@ -72,8 +72,8 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
         (first.clone(), true)
     );
 
-    // The former leader learns the newer keys from its successor, and all read them back from their
-    // encrypted volumes.
+    // Restart with encryption. The former leader must learn the newer idempotency keys from its
+    // successor, and all brokers must read the keys back from their encrypted volumes.
     for id in cluster.ids() {
         cluster.set_environment(id, &[("PUBSUB_STORAGE_KEY", STORAGE_KEY)]);
     }

@@ -103,7 +103,8 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
         value("cancelled after the kills"),
     )
     .await;
-    // Three waves, so that deliveries are in flight at each kill.
+    // The records are due in three waves, so that deliveries are in flight each time a broker is
+    // killed.
     let start_ms = wall_ms() + 2_500;
     let publishes = futures::stream::iter(0..1_500_u32).map(|number| {
         let due_ms = start_ms + i64::from(number / 500 * 3_000 + number % 500 * 2);
@@ -117,8 +118,8 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
         cluster.wait_broker_ready(id).await;
     }
     await_count(topic, 1, 1).await;
-    // Use the leaders' high watermarks, because one replica could lack a duplicate that has just
-    // been committed.
+    // Count records by the leaders' high watermarks. Reading one replica could miss a duplicate
+    // that has just been committed.
     let ends = eventually("the partitions' ends are known", WAIT_MAX, async || {
         let url = format!("{}/admin/topics/{}?ends=true", cluster.url(1), topic.name);
         let described = Http::new().get(&url).await?.json();

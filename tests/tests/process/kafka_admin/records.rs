@@ -212,7 +212,8 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
     let topic = create(&cluster, &[1, 2, 3], "rf=3&owner_id=1").await;
     topic.publish_many(1, (0..6).map(Value::from)).await;
     let mut kafka = Connection::open(outside).await.unwrap();
-    // Delete once now to raise the feature level, because it cannot rise while a broker is down.
+    // Delete records now, because the first deletion raises the feature level, and the level cannot
+    // rise once a broker is down.
     assert_eq!(delete(&mut kafka, &topic.name, &[(0, 1)]).await, [(0, 1)]);
     cluster.kill9(3);
     topic.wait_isr(2, &[1, 2]).await;
@@ -221,7 +222,7 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
 
     cluster.kill9(1);
     cluster.kill9(2);
-    // After this wipe, only the follower knows of the deletion.
+    // After broker 1 is wiped, only its follower, broker 2, knows of the deletion.
     cluster.wipe(1);
     cluster.start_broker(1);
     cluster.start_broker(2);

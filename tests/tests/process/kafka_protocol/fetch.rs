@@ -1,4 +1,4 @@
-//! `Fetch`.
+//! Tests of Kafka's `Fetch` request.
 
 use super::WAIT_MAX;
 use super::{
@@ -204,7 +204,7 @@ async fn a_response_of_the_external_port_waits_for_its_minimum_size() {
     )
     .await;
 
-    // Now the broker with the external port is a follower.
+    // Repeat the check with a topic for which the broker with the external port is a follower.
     let query = format!("rf=3&owner_id={}&wait=ready", topic.leader().await);
     let followed = Topic::create(&cluster, 1, "followed", &query).await;
     eventually("the external port serves the topic", WAIT_MAX, async || {

@@ -1,4 +1,4 @@
-//! `Metadata`.
+//! Tests of Kafka's `Metadata` request.
 
 use super::{CLUSTER, WAIT_MAX, exchange, read_list, settings, versions};
 use anyhow::ensure;
@@ -27,7 +27,7 @@ pub(super) struct Wanted<'a> {
 
 #[derive(Debug)]
 pub(super) struct Metadata {
-    /// Ids and racks.
+    /// The id and rack of each broker.
     brokers: Vec<(i32, Option<String>)>,
     controller: Option<i32>,
     pub(super) topics: Vec<TopicMetadata>,

@@ -69,7 +69,8 @@ async fn list_in_epoch(
     listed.await.unwrap()
 }
 
-/// Returns the error code, an epoch and its end.
+/// Sends `OffsetForLeaderEpoch`, and returns the error code, the leader epoch and that epoch's end
+/// offset.
 async fn epoch_end(
     kafka: &mut Connection,
     v: i16,
@@ -248,8 +249,8 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     let [stopped, successor] = cluster.others(leader)[..] else {
         panic!("there are three brokers")
     };
-    // The ISR cannot shrink, so this record stays above the high watermark. The next epoch's leader
-    // cannot know that.
+    // With a follower paused and a `min_isr` of 3, the ISR cannot shrink, so this record stays
+    // above the high watermark. The next leader cannot know whether the record was committed.
     cluster.sigstop(stopped);
     kafka
         .send_produce(name, 0, 1, &encode(&[Record::of("1")], None))

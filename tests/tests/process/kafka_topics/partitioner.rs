@@ -7,7 +7,8 @@ use pubsub_core::record::{BatchBuilder, ValueKind};
 use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, NDJSON};
 use serde_json::json;
 
-/// Keys, and the Java client's choice among five partitions.
+/// Keys, each with the partition that the Java client chooses for it in a topic with five
+/// partitions.
 const KEYS: [(&str, u32); 3] = [("21", 0), ("foobar", 1), ("abc", 2)];
 
 fn keyed(key: &str) -> Content {

@@ -9,7 +9,8 @@ use pubsub_tests::kafka::transactions::{Transactor, Version};
 /// The states, producer ids, minimum duration and pattern of a ListTransactions request.
 type Filter<'a> = (&'a [&'a str], &'a [i64], i64, Option<&'a str>);
 
-/// Returns the error code, and the unknown states followed by each listed id with its state.
+/// Sends ListTransactions, and returns the error code and a list. The list has the state filters
+/// that the broker did not recognize, followed by each transactional id with its state.
 pub(super) async fn list(
     client: &mut Client,
     at: Target<'_>,

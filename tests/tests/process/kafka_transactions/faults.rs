@@ -170,8 +170,8 @@ async fn below_the_feature_level_requests_are_retriable_and_no_batch_overtakes_a
     let name = Topic::create(&cluster, 1, "early", "rf=1&owner_id=1&wait=ready")
         .await
         .name;
-    // Enabling a Kafka port requests a higher feature level, which does not rise while a broker is
-    // down.
+    // Keep the feature level low. Enabling a Kafka port requests a higher level, but the level
+    // cannot rise while a broker is down.
     cluster.kill9(3);
     cluster.set_environment(
         1,

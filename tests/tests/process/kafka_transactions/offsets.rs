@@ -1,5 +1,5 @@
-//! The consumer's membership fences the offsets that it commits in a transaction, and those that it
-//! fetches.
+//! Tests that a consumer's group membership is checked when it commits offsets in a transaction,
+//! and when it fetches offsets.
 
 use super::{CLUSTER, VERSIONS, start};
 use bytes::Bytes;
@@ -11,8 +11,9 @@ use pubsub_tests::kafka::transactions::{Commit, Version};
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
 
-/// Joins the group `name` for the topic `name`, with the consumer protocol if there is no assignor.
-/// Returns the member id and its generation or epoch.
+/// Joins the group `name` and subscribes to the topic `name`. Uses the classic protocol with
+/// `assignor`, or the consumer protocol if that is `None`. Returns the member id and its generation
+/// or epoch.
 async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (String, i32) {
     let Some(assignor) = assignor else {
         let joined = client.call(
@@ -75,7 +76,8 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
     let cluster = CLUSTER.get().await;
-    // The assigning member has not sent its assignment yet, which must not fail a transaction.
+    // With the classic protocol, the member that assigns partitions has not sent its assignment
+    // yet. That must not make a transaction fail.
     for (assignor, version) in [Some("range"), Some("stream"), None]
         .into_iter()
         .zip(VERSIONS.into_iter().cycle())

@@ -87,7 +87,8 @@ async fn a_transaction_commits_in_every_offered_version() {
     }
 }
 
-/// Commits the version's number as the offset.
+/// Sends TxnOffsetCommit in version `v`, with `v` also as the committed offset. Returns the error
+/// code.
 async fn commit_offset(client: &mut Client, name: &str, (id, epoch): (i64, i16), v: i16) -> i16 {
     let committed = client.call(
         Target::Group(name),
@@ -186,7 +187,8 @@ async fn partitions_are_added_all_or_none() {
             Ok((from.i16()?, (from.i32()?, from.i16()?)))
         },
     );
-    // OPERATION_NOT_ATTEMPTED and UNKNOWN_TOPIC_OR_PARTITION.
+    // Partition 0 gets `OPERATION_NOT_ATTEMPTED`, because partition 7 does not exist and gets
+    // `UNKNOWN_TOPIC_OR_PARTITION`.
     assert_eq!(added.await.unwrap(), (55, (7, 3)));
     producer.await_state("Empty").await.unwrap();
     producer.producer.0 = -1;

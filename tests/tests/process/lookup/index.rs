@@ -136,7 +136,8 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
             sql.execute("UPDATE entry SET record = record + 2", [])
                 .unwrap();
         },
-        // As if the indexed records had been truncated, and others appended in their place.
+        // Simulate that the indexed records were truncated, and that other records were appended in
+        // their place.
         &|| {
             let sql = Connection::open(file(&cluster)).unwrap();
             sql.execute_batch("UPDATE log SET last_epoch = last_epoch + 1; DELETE FROM entry")
@@ -195,7 +196,7 @@ async fn the_index_follows_compaction_retention_and_the_deletion_of_its_topic() 
     })
     .await;
     assert_eq!(value(&topic, 1, "secret-key-10").await, Value::Null);
-    // Compaction skips the newest batch.
+    // Publish one more record, because compaction skips the newest batch.
     publish(&topic, 1, "", json!({"key": "last", "value": 1})).await;
     await_entries(&cluster, 11).await;
     assert_eq!(value(&topic, 1, "secret-key-9").await, "left");

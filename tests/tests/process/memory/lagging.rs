@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 const PARTITIONS: usize = 60;
-/// Large enough that reads unrelated to the consumer, such as for checkpoints and job ages, are a
-/// small share.
+/// The number of records per partition. It is large enough that disk reads unrelated to the
+/// consumer, such as those for checkpoints and job ages, are a small share of the total.
 const RECORDS: u64 = 500;
 
 /// What a consumer has received.

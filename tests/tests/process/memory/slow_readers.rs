@@ -39,7 +39,7 @@ const HTTP: [Kind; 5] = [
 
 /// Starts brokers with 8 MiB of records.
 async fn setup() -> Setup {
-    // Brokers inherit the limit.
+    // Raise the limit on open files. The brokers inherit it.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
@@ -123,7 +123,8 @@ impl Consumers {
     async fn read_topic(&mut self, setup: &Setup, via: u32) {
         let mut next = 0;
         while next < RECORDS as u64 {
-            // A consumer long-polls, by default for 15 s, and waits as long for memory.
+            // Long-poll for 15 seconds, as a consumer does by default. The request also waits up to
+            // that long for memory.
             let (began, url) = (
                 Instant::now(),
                 setup
@@ -141,8 +142,8 @@ impl Consumers {
             send_fetch(&mut self.kafka, &setup.topic.name, &[next], 1 << 20).await;
             let batches = fetched(&self.kafka.receive().await.unwrap()).remove(0);
             self.slowest = self.slowest.max(began.elapsed());
-            // A fetch that got no memory in time is empty, and a Kafka consumer then sends the next
-            // one.
+            // The response is empty if the broker could not reserve memory in time. Fetch again, as
+            // a Kafka consumer would.
             if batches.is_empty() {
                 assert!(
                     progressed.elapsed() < scaled(Duration::from_secs(20)),
@@ -158,8 +159,9 @@ impl Consumers {
     }
 }
 
-/// Reads normally while slow readers wait for their responses, and with new connections once they
-/// all have one.
+/// Checks that normal consumers are served despite slow readers. They first read while the slow
+/// readers wait for responses, and then again over new connections once every slow reader has a
+/// response.
 async fn flood(kinds: &[Kind], via: u32, readers: usize) {
     let _alone = alone().await;
     let setup = setup().await;
@@ -227,7 +229,7 @@ async fn many_readers_of_a_large_record_take_bounded_memory() {
     ) {
         slow.push(slow_reader(&setup, *kind, [HOLDER, RELAY][number % 2], number).await);
     }
-    // Together they read 640 MiB.
+    // These 64 requests read 640 MiB in total.
     let read = async |number: usize| {
         let url = setup
             .topic

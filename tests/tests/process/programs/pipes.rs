@@ -1,12 +1,13 @@
-//! A failure of the CLI's own standard streams neither settles a record nor changes which records
-//! are reported as stored.
+//! Tests of failures of the CLI's own standard streams. Such a failure must not commit or
+//! acknowledge a record, and must not change which records are reported as stored.
 
 use super::{CLUSTER, run, shell, soon, succeed, terminate, text};
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::topic::unique;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// Creates a topic of the numbers from 1 to `count`. Its name also serves as the group's.
+/// Creates a topic that holds the numbers from 1 to `count`, and returns its name. The tests also
+/// use that name for the group.
 async fn numbers(cluster: &Cluster, count: u32) -> String {
     let topic = unique("numbers");
     succeed(
@@ -30,7 +31,8 @@ async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribe_commits_only_what_has_left_the_pipe() {
     let cluster = CLUSTER.get().await;
-    // `read` takes one byte at a time, and with `-t 0` only checks for input.
+    // Bash's `read` consumes one byte at a time, so it never reads ahead. With `-t 0` it only
+    // checks whether input is available.
     let reads_nothing = "until read -t 0; do sleep 0.01; done";
     for (count, options, reader, first) in [
         (300, "", reads_nothing, 1),

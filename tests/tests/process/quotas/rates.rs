@@ -42,7 +42,8 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
         Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
         Team::create(&cluster, 1, json!({PUBLISH: SLOW}))
     );
-    // Brokers charge later usage only once they have each other's reports, so wait for those first.
+    // A broker uses another broker's first usage report only as a baseline, and charges only the
+    // usage after it. So wait until all brokers have exchanged reports.
     team.administrator().publish(1, LARGE).await.expect(200);
     team.await_description("all replicas are counted", |described| {
         stored_bytes(described) >= 3 * LARGE
@@ -52,8 +53,8 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
     team.publish(1, LARGE).await.expect(200);
     assert_refused(team.publish(1, 4 << 20).await, &team, PUBLISH);
     for via in cluster.ids() {
-        // An empty body is rejected without being counted, so the debt that this waits for comes
-        // from the first broker.
+        // The probe has an empty body, which is rejected without counting against the quota. A 429
+        // therefore shows that this broker has learned of the usage on broker 1.
         let probe = async || {
             team.send(via, "POST /topics/TOPIC/publish", Content::json(""))
                 .await
@@ -286,7 +287,7 @@ async fn a_stream_pauses_over_the_read_rate_and_continues_where_it_was() {
             text.contains("event: error"),
         )
     };
-    // Control events continue while records are held back.
+    // The stream still sends control events while the quota holds its records back.
     assert_eq!(records_until("\"next_offset\":1").await, (1, false));
     team.set_quotas(json!({})).await;
     assert_eq!(records_until("\"offset\":1").await, (2, false));
@@ -319,7 +320,8 @@ async fn a_kafka_consumer_over_the_read_rate_gets_a_throttle_time_and_no_records
     let (code, high_watermark, batches) =
         team.kafka(0).await.fetch(&team.topic, 0, 1).await.unwrap();
     assert_eq!((code, high_watermark, batches.len()), (0, 2, 0));
-    // The first connection is muted, so this request is served only under the new quotas.
+    // The broker has stopped reading from the throttled first connection, so it serves this request
+    // only after the quotas are raised.
     let (fetched, ()) = tokio::join!(kafka.fetch(&team.topic, 0, 1), team.set_quotas(json!({})));
     assert!(fetched.unwrap().2.len() > LARGE);
 }

@@ -12,8 +12,8 @@ use pubsub_tests::kafka::batch::Record;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Publishes records that a conversion would change, over both protocols, and returns how many are
-/// from Kafka and how many there are in all.
+/// Publishes records over both protocols, with contents that a conversion between the protocols
+/// would change. Returns the number of Kafka records and the total number of records.
 async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usize) {
     let headers = [
         ("z", Some(&b"1"[..])),

@@ -21,7 +21,8 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 const MESSAGE_TOO_LARGE: i16 = 10;
-/// A debug build on a busy machine needs longer than the default.
+/// A query string with a long timeout, because a debug build on a busy machine needs longer than
+/// the default.
 const SLOWLY: &str = "?timeout_ms=60000";
 
 fn one_broker() -> Settings {
@@ -108,7 +109,7 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     publish(&topic, via, compressed(&binary)).await;
     produce(&cluster, &topic, &[Record::of(text.as_str())]).await;
     produce(&cluster, &topic, &[Record::of(unprintable.as_slice())]).await;
-    // One Kafka batch that becomes three plain ones.
+    // This is one Kafka batch, which HTTP readers get as three plain batches.
     let several = [b"a".as_slice(), &binary[..5 << 20], b"b"];
     produce(&cluster, &topic, &several.map(Record::of)).await;
 
@@ -351,7 +352,8 @@ async fn compaction_keeps_the_newest_large_record_of_a_key() {
         "only the record that was not replaced is left",
         WAIT_MAX,
         async || {
-            // A compaction round starts once enough has been appended since the last one.
+            // Keep publishing, because a compaction round starts only once enough data has been
+            // appended since the previous round.
             let newer = binary(
                 numbers
                     .next()

@@ -1,5 +1,5 @@
 //! Kafka producers and admin clients. Success is never reported for records that were not stored,
-//! and no name resolves to another topic.
+//! and a topic name never resolves to a different topic.
 
 use super::{CLUSTER, kafka_records, to_leader};
 use bytes::Bytes;
@@ -143,7 +143,8 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
     cluster.controller_among(&[1, 2]).await;
-    // The direct port needs broker 1 to lead. Leaders alternate, so create topics until it does.
+    // The direct port serves only partitions that broker 1 leads. The leaders of new topics
+    // alternate, so create topics until broker 1 leads one.
     let mut topic = Topic::create(&cluster, 1, "mixed", "rf=1").await;
     for _ in 0..4 {
         if topic.leader_among(&[1, 2]).await != 1 {
@@ -180,7 +181,8 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
                 .map(|fetched| fetched.record.value)
                 .eq(values)
         );
-        // The log rejects this batch, which must not hold back the batches before it.
+        // This batch is out of sequence and is rejected. The rejection must not block the batch
+        // with the preceding sequence number, which is sent next.
         assert_eq!(
             code(&mut kafka, &topic, &batch(id, 1, 1..2)).await,
             OUT_OF_ORDER

@@ -93,7 +93,7 @@ async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
         &(0..12_000).map(keyed).collect::<Vec<_>>(),
     )
     .await;
-    // The newest batch is not compacted.
+    // Publish one more record, because the newest batch is not compacted.
     topic.publish(1, 12_000).await;
     let values = |records: &Value| -> Vec<Value> {
         records
@@ -130,7 +130,7 @@ async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_values_that_json_parsers_or_batches_cannot_hold_reach_every_reader() {
     let cluster = CLUSTER.get().await;
-    // Two brokers have no replica, and forward.
+    // With one replica, the other two brokers have to forward reads.
     let topic = Topic::create(&cluster, 1, "awkward", "rf=1").await;
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
     let texts =
@@ -238,8 +238,8 @@ async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     );
 }
 
-/// Clients reset their offset when the response has no epoch. With `auto.offset.reset=latest` they
-/// then skip records.
+/// The `OffsetForLeaderEpoch` response must contain an epoch. Otherwise clients reset their offset,
+/// and with `auto.offset.reset=latest` they then skip records.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
     let cluster = CLUSTER.get().await;

@@ -37,7 +37,8 @@ async fn await_record(queue: &Queue, partition: u32, offset: u64) {
     .await;
 }
 
-/// Asserts that the two partitions have one copy of each of these dead letters, in their order.
+/// Asserts that each of the first `count` dead letters was redriven exactly once, and that both
+/// partitions have them in their original order.
 async fn assert_returned_once(queue: &Queue, count: u64) {
     for partition in 0..2 {
         await_record(queue, partition, count / 2 - 1).await;
@@ -56,7 +57,8 @@ async fn assert_returned_once(queue: &Queue, count: u64) {
 async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let queue = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
-    // The first redrive raises the feature level, which needs all brokers.
+    // Redrive once while all brokers are up, because the first redrive raises the feature level,
+    // and that requires all brokers.
     assert_eq!(queue.redrive().await, (0, 0, 0));
     let name = format!("{}.dead", queue.topic.name);
     queue
@@ -77,7 +79,9 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
             .await;
     }
 
-    // This leaves an open intent in the partition that the next redrive reads last.
+    // With broker 3 down, the redrive below can publish only some of its records, so its intent
+    // stays open. The intent is for partition 1 of the dead-letter topic. The final redrive reads
+    // that partition last.
     cluster.kill9(3);
     let selected = json!([{"partition": 1, "offset": 0}, {"partition": 1, "offset": 1}]);
     let request = json!({"topic": queue.topic.name, "dead_letters": selected});
@@ -129,8 +133,8 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
 
     queue.write_letters(&dead, 2_500..8_000, 2).await;
 
-    // One partition accepts its batch and the other is offline, so the intent stays open and half
-    // published.
+    // One partition accepts its batch while the other is offline, so the redrive's intent stays
+    // open with only half of its records published.
     let half = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
     half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
         .await;

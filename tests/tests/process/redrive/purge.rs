@@ -121,8 +121,8 @@ async fn a_purge_ends_open_jobs_and_frees_their_keys() {
     let retry = json!({"topic": queue.topic.name, "group_id": queue.group, "retry": [jobs[0]["receipt"]], "delay_ms": 3_600_000});
     queue.call("POST /ack", retry).await;
 
-    // No worker is waiting, so only the purge can notify the queue. The purge gives up on that if
-    // the coordinator is slow, so repeat it.
+    // No worker is waiting, so the queue learns of the deleted records only if the purge notifies
+    // it. The purge skips the notification if the coordinator is slow, so repeat the purge.
     let described = eventually("the queue has no open jobs", WAIT_MAX, async || {
         assert_eq!(purge(&queue, PurgeRequest::all()).await, [(0, 4)]);
         let described = queue

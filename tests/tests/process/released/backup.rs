@@ -43,8 +43,9 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
         replay_http(&cluster, then).await;
     }
 
-    // The records of `settings` are far older than its retention of a week. They must survive two
-    // rounds of retention, which are observed in the topic that keeps only one batch.
+    // The records in the topic `settings` are far older than its one-week retention, but must
+    // survive two rounds of retention. To detect each round, watch the topic `trimmed`, which keeps
+    // only one batch.
     let http = Http::new();
     let (publish, topic) = (
         format!("{url}/topics/trimmed/publish"),
@@ -75,8 +76,8 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
-/// Restores into a broker with the clock of the fixtures, so that the delayed records are still
-/// pending.
+/// Restores into a broker whose clock is set to the time at which the fixtures were recorded, so
+/// that the delayed records are still pending.
 async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
     let clock = (
         "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),

@@ -109,8 +109,9 @@ fn broken(then: &Value, now: &Value) -> Vec<String> {
         .filter(|name| !now.contains_key(*name))
         .map(|name| format!("{name}: is gone"));
     let required = now.iter().filter(|(name, required)| {
-        // A response may gain required fields, and old clients never send the parts of a new
-        // element.
+        // Only request elements under an existing parent count. A response may gain required
+        // fields, and old clients never send a new element, so its required parts do not affect
+        // them.
         let above = name
             .rsplit_once(" > ")
             .is_some_and(|(above, _)| then.contains_key(above));

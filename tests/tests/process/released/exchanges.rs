@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Longer than any recorded request waits.
+/// The request timeout. It is longer than the wait time of any recorded request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The storage key and the backup key of the fixtures: the bytes 0 to 31.
 pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -44,8 +44,8 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to that of a
-/// recorded start.
+/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to the time
+/// recorded in `start`, a fixture entry for one broker start.
 pub(super) fn clock_offset_ms(start: &Value) -> String {
     let now_ms = i64::try_from(
         SystemTime::now()

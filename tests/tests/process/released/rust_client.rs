@@ -1,7 +1,7 @@
 //! The unchanged examples and guide programs of each release. This test binary compiles only if
 //! they still compile.
 
-// They are never called, and later lints and deprecations must not require edits to them.
+// These programs are never called, and newer lints and deprecations must not force edits to them.
 #![allow(dead_code, deprecated, clippy::all, clippy::print_stdout)]
 
 #[rustfmt::skip]

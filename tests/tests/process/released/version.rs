@@ -1,13 +1,13 @@
-//! All artifacts of a release have the same version. With an old tag, for example, an upgrade would
-//! keep the old image.
+//! Checks that all artifacts of a release have the same version. With an outdated image tag, for
+//! example, an upgrade would keep running the old image.
 
 use pubsub_tests::cluster::process::binary;
 use std::path::Path;
 use std::process::Command;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Files that state the version, and the text before it. Every line that begins with that text
-/// counts.
+/// The files that state the version, each with the text that precedes the version. Every line that
+/// begins with that text is checked.
 const PLACES: &[(&str, &str)] = &[
     ("Cargo.toml", "version = \""),
     ("charts/pubsub/Chart.yaml", "version: "),

@@ -32,8 +32,8 @@ async fn finds_everything(name: &str, key: &str) {
     }
 }
 
-/// Repeats the recorded starts of a broker. Each has its own clock, so the result does not depend
-/// on today's date.
+/// Replays the recorded runs of a released broker. Each run starts with its recorded clock time, so
+/// the result does not depend on today's date.
 async fn behaves_as_the_release_did(name: &str) {
     let cluster = stopped_on(name).await;
     let kafka = ports::free();

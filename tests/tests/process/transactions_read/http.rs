@@ -133,7 +133,8 @@ async fn every_format_has_only_committed_records_at_a_leader_a_follower_and_a_br
             "{listed}"
         );
     }
-    // A reader that starts now must get the open transaction.
+    // A reader that starts at the current end must get the open transaction's records once it
+    // commits.
     log.await_end(9).await;
     let waiting = log
         .cluster

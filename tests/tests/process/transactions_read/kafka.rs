@@ -85,7 +85,7 @@ pub(super) async fn fetch(
     let response = response.await?;
     let mut from = Reader::new(&response, true);
     let _head = (from.i32()?, from.i16()?, from.i32()?);
-    // A list of one element begins with one byte.
+    // The `i8` reads skip the lengths of the topic and partition lists, which take one byte each.
     let _partition = (from.i8()?, from.string()?, from.i8()?, from.i32()?);
     let (code, high_watermark, last_stable, _log_start) =
         (from.i16()?, from.i64()?, from.i64()?, from.i64()?);
@@ -131,7 +131,8 @@ pub(super) async fn list(
     Ok(from.i64()?)
 }
 
-/// Checks a consumer of [`Log::mixed`] while two more transactions interleave.
+/// Checks what a consumer of [`Log::mixed`] sees at both isolation levels while two more
+/// transactions interleave.
 async fn check_isolation(log: &Log, kafka: &mut Connection) {
     let (topic, mut first, mut second) =
         (&log.topic.name, log.producer().await, log.producer().await);
@@ -200,7 +201,8 @@ async fn check_isolation(log: &Log, kafka: &mut Connection) {
         );
     }
 
-    // The open transaction's bytes would satisfy the minimum size if they counted.
+    // This fetch must wait. The open transaction's bytes would satisfy its minimum size, but they
+    // must not count.
     let waiting = fetch(
         kafka,
         topic,

@@ -206,7 +206,8 @@ async fn a_backup_has_committed_records_and_offsets_only() {
             committed
         );
     }
-    // A repeated restore must not wait for a marker to become readable.
+    // The log now ends with a transaction marker, which readers never see. A repeated restore must
+    // not wait for that offset to become readable.
     restored
         .transact(&mut restored.producer().await, 9..10, true)
         .await;

@@ -105,8 +105,8 @@ async fn dead_letter_headers_that_a_worker_passes_on_do_not_count_in_the_next_to
         dead[0]["headers"]["dead-letter-topic"], invoices.name,
         "{dead:?}"
     );
-    // In the topic that the dead-letter headers name, only the group that failed gets the job
-    // again.
+    // When a dead letter is republished to its source topic, only the group in which it failed gets
+    // the job again.
     post(&orders, redriven).await;
     assert_eq!(offsets(&Group::of(&orders).take(1, 10, 10_000).await), [0]);
     assert_eq!(offsets(&mailers.take(1, 10, 10_000).await), [1]);

@@ -247,7 +247,8 @@ async fn errors_and_settings_survive_kills_and_a_lost_partition_makes_the_lag_un
     while all.len() < 3_000 {
         all.extend(receipts(&group.take(1, 1_000, 15_000).await));
     }
-    // As JSON, a copy of this text for each job would exceed the size of a batch.
+    // If this reason were stored as JSON once for each job, the total would exceed the maximum
+    // batch size.
     let reason = "\u{1}".repeat(256);
     group
         .ack(1, json!({"retry": all, "reason": reason}))

@@ -10,8 +10,8 @@ use pubsub_tests::quotas::{settings, token_of};
 use pubsub_tests::s3::{Gate, KEY_ID, SECRET_KEY, Then};
 use serde_json::{Value, json};
 
-/// Returns a world with a backup of six partitions, each of which has received another record
-/// since.
+/// Returns a `World` with a backup of six partitions, and that backup's id and size. Each partition
+/// has received one more record since the backup.
 async fn world() -> (World, String, u64) {
     let world = World::start().await;
     world
@@ -95,7 +95,8 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
         Ok(())
     })
     .await;
-    // Now only the slow backup needs the first one's chunks.
+    // After this full backup, the first backup's chunks are needed only by the slow backup that is
+    // still running.
     let full = world.run("backup URL --full").await["id"]
         .as_str()
         .unwrap()
@@ -220,8 +221,8 @@ async fn credentials_come_from_a_profile_and_wrong_settings_are_reported() {
         command
             .env_remove("AWS_ACCESS_KEY_ID")
             .env_remove("AWS_SECRET_ACCESS_KEY");
-        // If the profile were ignored, the client would query the instance metadata service, so
-        // point that at the test's own server.
+        // Point the instance metadata endpoint at the test's own server, because the client would
+        // query that endpoint if it ignored the profile.
         command.env(
             "AWS_METADATA_ENDPOINT",
             format!("http://{}", world.server.address),

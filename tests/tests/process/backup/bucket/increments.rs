@@ -8,7 +8,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::{Cluster, Settings};
 use serde_json::{Value, json};
 
-/// Bytes of one record that [`World::publish`] stores, with its batch's header.
+/// The stored size in bytes of one record from [`World::publish`], including its batch header.
 const RECORD: u64 = 1_091;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +135,8 @@ async fn records_that_an_unclean_election_replaced_are_replaced_in_the_backup() 
     assert_eq!(world.back_up().await.1, RECORD);
     cluster.kill9(2);
     cluster.restart(3);
-    // An unclean election changes only partitions without a leader.
+    // Wait until the partition has no leader, because an unclean election changes only such
+    // partitions.
     wait_for(None, json!([2])).await;
     let elect = "topic elect orders --partition 0 --broker-id 3 --unclean --yes-lose-records";
     eventually("broker 3 is elected", WAIT_MAX, async || {
@@ -168,7 +169,7 @@ async fn more_records_and_delayed_records_than_fit_in_a_chunk_or_in_the_spool_co
     for index in 0..10 {
         publish(String::new(), index).await;
     }
-    // Each is due before the one published before it.
+    // Each record is due earlier than the previously published one.
     for index in 0..28 {
         publish(format!("?delay_ms={}", (100 - index) * 3_600_000), index).await;
     }
