@@ -281,8 +281,8 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
     cluster.kill9(follower);
     topic.wait_isr(1, &[1]).await;
     producer.commit().await.unwrap();
-    // Wait until the coordinator has logged that the markers were written, which starting a new
-    // producer ensures. Otherwise a new coordinator would write the markers again.
+    // Start a new producer, which ensures that the coordinator's log records the markers as
+    // written. Otherwise a new coordinator would write them again.
     Transactor::init(cluster.place(1).kafka, "lost", Version::Two)
         .await
         .unwrap();
