@@ -39,7 +39,7 @@ fn transactor(sender: &Sender, api: Api, v: i16, forward: bool) -> Transactor<'_
 }
 
 impl Conversation {
-    /// Starts a transaction request.
+    /// Starts handling a Kafka request that concerns transactions.
     pub(super) fn transaction_request(
         &self,
         api: Api,

@@ -22,7 +22,7 @@ pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 /// Bounds of the time between checkpoints.
 const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Maximum number of manifests and checkpoints that are searched for chunks to inherit.
+/// Maximum number of manifests and checkpoints that are searched for chunks that can be reused.
 const SOURCES_MAX: usize = 16;
 /// Maximum number of attempts to start. A start is retried if a run that it inherits from was
 /// deleted in the meantime.

@@ -313,7 +313,7 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         | Api::DescribeCluster
         | Api::DescribeAcls
         | Api::ConsumerGroupHeartbeat => _ = from.i32()?,
-        // The other responses begin with the code.
+        // The other responses begin with the error code.
         _ => {}
     }
     Ok((from.i16()?, -1))
