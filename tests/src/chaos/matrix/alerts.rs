@@ -16,6 +16,8 @@ use tokio::process::Command;
 const RENDERED: &str = "tests/golden/chart/everything.yaml";
 const TARGET: &str = r#"namespace="pubsub",job="events-broker""#;
 const METRICS: [&str; 2] = ["pubsub_broker_fault", "pubsub_is_controller"];
+/// Long enough to install `promtool`.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of minutes for which `promtool` repeats the scraped values before it evaluates the
 /// alerts.
@@ -46,7 +48,12 @@ impl Alerts {
     }
 
     /// Checks that an alert names the fault, and that none blames a healthy broker.
-    pub(super) async fn check(&self, world: &World, injection: &Injection) -> anyhow::Result<()> {
+    pub(super) async fn check(
+        &self,
+        world: &World,
+        injection: &Injection,
+        series: Vec<Value>,
+    ) -> anyhow::Result<()> {
         let expect = |expression: String, samples: Value| json!({"expr": expression, "eval_time": format!("{MINUTES}m"), "exp_samples": samples});
         let firing = |matchers: &String| format!(r#"ALERTS{{alertstate="firing",{matchers}}}"#);
         let right = Vec::from_iter(injection.right_labels().iter().map(firing)).join(" or ");
@@ -58,7 +65,8 @@ impl Alerts {
             expect(firing(&injection.wrong_labels()), json!([])),
         ];
 
-        let test = json!({"interval": "1m", "input_series": scrape(world).await, "promql_expr_test": expectations});
+        let test =
+            json!({"interval": "1m", "input_series": series, "promql_expr_test": expectations});
         let file = world.cluster.dir().join("alerts.yaml");
         std::fs::write(
             &file,
@@ -74,7 +82,8 @@ impl Alerts {
     }
 }
 
-async fn scrape(world: &World) -> Vec<Value> {
+/// Returns the relevant series of every broker that responds, as input for `promtool`.
+pub(super) async fn scrape(world: &World) -> Vec<Value> {
     let mut all = Vec::new();
     for id in world.cluster.ids() {
         let url = format!("{}/metrics", world.cluster.url(id));
@@ -105,7 +114,8 @@ async fn scrape(world: &World) -> Vec<Value> {
 }
 
 async fn output_of(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.kill_on_drop(true).output().await?;
+    let output =
+        tokio::time::timeout(COMMAND_TIMEOUT, command.kill_on_drop(true).output()).await??;
     let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     ensure!(output.status.success(), "{stdout}{stderr}");

@@ -1,7 +1,7 @@
 //! The checks that must pass while a fault lasts.
 
 use super::RECOVERY;
-use super::alerts::Alerts;
+use super::alerts::{Alerts, scrape};
 use super::faults::Injection;
 use super::programs::PARTITIONS;
 use crate::chaos::world::{EXTERNAL, World, group_beside_readers};
@@ -116,47 +116,57 @@ pub(super) async fn is_named(
     injection: &Injection,
     alerts: &Alerts,
 ) -> anyhow::Result<()> {
-    let witness = injection.witness(world, injection.victim);
     world.lasts(RECOVERY).await;
+    let timeout = scaled(WORKLOAD_TIMEOUT);
+    let started = Instant::now();
 
-    within(
-        "health, the metric and an alert name the fault",
-        scaled(WORKLOAD_TIMEOUT),
-        async || {
-            let health = world.get_json(witness, "/healthz/cluster").await?;
-            let faults = health["faults"]
-                .as_array()
-                .context("health has no faults")?;
-            let reported = format!(
-                "broker {witness} reports {} with {}",
-                health["status"], health["faults"]
-            );
+    loop {
+        let series = within(
+            "health and the metric name the fault",
+            timeout,
+            async || {
+                is_reported(world, injection).await?;
+                Ok(scrape(world).await)
+            },
+        )
+        .await?;
 
-            let entry = faults
-                .iter()
-                .find(|entry| injection.is_described_by(entry))
-                .context(reported.clone())?;
-            ensure!(
-                health["status"] != "ok"
-                    && !faults
-                        .iter()
-                        .any(|entry| injection.is_contradicted_by(entry)),
-                reported
-            );
+        // The timeout is for the brokers. On a busy machine, promtool alone can take longer.
+        let checked = alerts.check(world, injection, series).await;
+        if checked.is_ok() || started.elapsed() >= timeout {
+            return checked.context("no alert names the fault, or one blames a healthy broker");
+        }
+    }
+}
 
-            let metrics = world
-                .http
-                .get(&format!("{}/metrics", world.cluster.url(witness)))
-                .await?
-                .text();
-            ensure!(
-                metrics.lines().any(|line| is_series_of(entry, line)),
-                "no series for {entry}"
-            );
-            alerts.check(world, injection).await
-        },
-    )
-    .await
+/// Checks the health endpoint and the fault metric of a healthy broker.
+async fn is_reported(world: &World, injection: &Injection) -> anyhow::Result<()> {
+    let witness = injection.witness(world, injection.victim);
+    let health = world.get_json(witness, "/healthz/cluster").await?;
+    let faults = health["faults"]
+        .as_array()
+        .context("health has no faults")?;
+    let reported = format!(
+        "broker {witness} reports {} with {}",
+        health["status"], health["faults"]
+    );
+
+    let entry = faults
+        .iter()
+        .find(|entry| injection.is_described_by(entry))
+        .context(reported.clone())?;
+    let is_contradicted = faults
+        .iter()
+        .any(|entry| injection.is_contradicted_by(entry));
+    ensure!(health["status"] != "ok" && !is_contradicted, reported);
+
+    let url = format!("{}/metrics", world.cluster.url(witness));
+    let metrics = world.http.get(&url).await?.text();
+    ensure!(
+        metrics.lines().any(|line| is_series_of(entry, line)),
+        "no series for {entry}"
+    );
+    Ok(())
 }
 
 fn is_series_of(entry: &Value, line: &str) -> bool {
