@@ -40,7 +40,7 @@ pub enum Kind {
     Request = 6,
     /// A forwarded request of a Kafka client, as a [`KafkaRequest`].
     Kafka = 7,
-    /// A [`crate::group::work::Look`], which scans the records of a work queue. The response is an
+    /// A [`crate::group::work::Peek`], which scans the records of a work queue. The response is an
     /// `Option` of [`crate::group::work::Found`].
     Look = 8,
     /// A request that names a partition of the internal topic for delayed records, that partition's
