@@ -36,6 +36,7 @@ pub mod rebalance;
 mod register;
 mod risks;
 mod session;
+mod settings;
 #[cfg(test)]
 mod single_rules;
 mod state;

@@ -1,4 +1,4 @@
-//! The rules of Pubsub: identifiers, limits, wire types and state machines.
+//! The rules of Pubsub: its state machines, and the messages that brokers exchange.
 //!
 //! Nothing here performs IO, reads a clock or is asynchronous. Every state machine is a step
 //! function `(state, now, input) -> actions`. Time enters as milliseconds, randomness as a seed at
@@ -14,26 +14,23 @@ pub mod contact;
 pub mod control;
 pub mod dedup;
 pub mod delay;
+pub mod describe;
+pub mod feature;
 pub mod group;
 pub mod health;
-#[warn(missing_docs)]
-pub mod ids;
 pub mod invariants;
 pub mod isolation;
 pub mod kafka;
-pub mod limits;
 pub mod lookup;
 pub mod memory;
 pub mod partition;
 pub mod peer;
 pub mod quota;
-pub mod record;
 pub mod repair;
 pub mod rules;
 pub mod tenancy;
-pub mod trace;
-#[warn(missing_docs)]
-pub mod wire;
+
+pub use pubsub_api::{ids, limits, record, trace, wire};
 
 /// Milliseconds of a local monotonic clock, counted from an arbitrary start. Never wall-clock time.
 pub type Mono = u64;

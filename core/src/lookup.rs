@@ -6,8 +6,9 @@
 //! transactions, so that an open transaction cannot hide an acknowledged publish. Records therefore
 //! arrive out of order, and of two entries for a key, the one with the higher offset wins.
 
+pub use pubsub_api::lookup::check_key;
+
 use crate::ids::{LeaderEpoch, Offset};
-use crate::limits::LOOKUP_KEY_BYTES_MAX;
 use crate::partition::ReplicaView;
 use crate::record::{Batch, BatchError};
 use serde::{Deserialize, Serialize};
@@ -130,19 +131,6 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
         false
     });
     visited.map(drop)
-}
-
-/// Checks that a key can be looked up.
-///
-/// # Errors
-/// Returns a message for the client if the key is too long.
-pub fn check_key(key: &[u8]) -> Result<(), String> {
-    match key.len() {
-        ..=LOOKUP_KEY_BYTES_MAX => Ok(()),
-        bytes => Err(format!(
-            "the key has {bytes} bytes; a lookup accepts at most {LOOKUP_KEY_BYTES_MAX}"
-        )),
-    }
 }
 
 #[cfg(test)]

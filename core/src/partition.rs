@@ -51,6 +51,7 @@ use crate::ids::{At, BrokerEpoch, BrokerId, LeaderEpoch, Offset, RunId, TopicPar
 use crate::limits::GROUPS_TOPIC;
 use crate::record::Batch;
 use crate::rules::Rules;
+pub use pubsub_api::record::Acks;
 pub use epochs::Epochs;
 pub use outcome::{AppendError, Appended};
 pub use producers::ProducerBatch;
@@ -124,18 +125,6 @@ pub struct StoredReplica {
     pub receipts: Vec<StoredReceipts>,
     /// The last persisted verification state, or the default if none was written.
     pub verified: Verified,
-}
-
-/// When a publish is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Acks {
-    /// Once every in-sync replica has synced the record.
-    All,
-    /// Once the leader has synced it.
-    Leader,
-    /// Immediately, without waiting for a sync.
-    None,
 }
 
 /// Identifies an [`Action::Write`] until its [`Input::Written`]. It increases by one with each

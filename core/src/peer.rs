@@ -5,7 +5,10 @@
 //! names or a [`Problem`]. A new variant needs a new frame kind or a feature level, because an
 //! older broker closes the link on a request that it cannot parse.
 
+pub mod link;
+pub mod messages;
 pub mod notice;
+pub mod replicate;
 
 use crate::access::{GrantSpec, Identity};
 use crate::control::Extras;

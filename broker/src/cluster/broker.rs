@@ -16,6 +16,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
@@ -316,12 +317,11 @@ impl Broker {
         Some(self.view(partition)?.borrow().clone()).filter(|view| view.role != Role::Offline)
     }
 
-    /// Returns whether the cluster has reached a feature level. If not, asks the controller to
-    /// raise the level once all brokers support it.
-    pub(crate) fn reaches(&self, level: u16) -> bool {
-        let reached = self
-            .image()
-            .is_some_and(|image| image.feature_level >= level);
+    /// Returns whether the cluster may use a feature. If not, asks the controller to raise the
+    /// feature level once all brokers support it.
+    pub(crate) fn reaches(&self, feature: Feature) -> bool {
+        let level = feature.level();
+        let reached = self.image().is_some_and(|image| image.has(feature));
         let inner = &self.inner;
         // The request is sent only once, because the control task remembers it.
         if !reached

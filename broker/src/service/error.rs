@@ -34,16 +34,9 @@ impl ServiceError {
         Self(Box::new(Problem::new(code, detail)))
     }
 
-    /// Creates an error with a code that is not in [`ErrorCode`].
-    pub(crate) fn extended(code: ExtendedCode, detail: impl Into<String>) -> Self {
-        let mut detail = detail.into();
-        shorten(&mut detail);
-        Self(Box::new(Problem::extended(code, detail)))
-    }
-
-    /// Returns whether the error has this extended code.
+    /// Returns whether the error has this code.
     pub(crate) fn is(&self, code: ExtendedCode) -> bool {
-        self.0.extended_code() == Some(code)
+        self.code() == code
     }
 
     /// Creates a validation error for one field.

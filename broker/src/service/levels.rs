@@ -14,30 +14,31 @@ use tokio::time::Instant;
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 impl Service {
-    /// Requests a feature level and waits briefly for it. A new cluster reaches it immediately.
+    /// Requests the level of a feature, and waits briefly for it. A new cluster reaches it immediately.
     /// Returns whether the level is reached.
-    pub(crate) async fn await_level(&self, level: u16, deadline: Instant) -> bool {
-        if !self.reaches(level) {
+    pub(crate) async fn await_level(&self, feature: Feature, deadline: Instant) -> bool {
+        if !self.reaches(feature) {
             let is_decided = |image: &Image| {
-                image.feature_level >= level || older_broker(image, level).is_some()
+                image.has(feature) || older_broker(image, feature).is_some()
             };
             // Box this future. Otherwise it would enlarge the future of every publish, although
             // publishes almost never wait here.
             Box::pin(self.image_where(deadline.min(Instant::now() + LEVEL_WAIT), is_decided)).await;
         }
-        self.reaches(level)
+        self.reaches(feature)
     }
 
     /// As [`Service::await_level`], for a request that fails without the level.
     ///
     /// # Errors
     /// `UNSUPPORTED`, with a message that names the feature.
-    pub(crate) async fn require_level(&self, level: u16, feature: &str) -> ServiceResult<()> {
-        if self.await_level(level, Instant::now() + LEVEL_WAIT).await {
+    pub(crate) async fn require_level(&self, feature: Feature, description: &str) -> ServiceResult<()> {
+        if self.await_level(feature, Instant::now() + LEVEL_WAIT).await {
             return Ok(());
         }
+        let level = feature.level();
         let detail = format!(
-            "the cluster does not support {feature} yet (feature level {level}): all brokers must be running and \
+            "the cluster does not support {description} yet (feature level {level}): all brokers must be running and \
              upgraded, the last one at least ten minutes ago"
         );
         Err(ServiceError::new(ErrorCode::Unsupported, detail))
@@ -54,24 +55,24 @@ impl Service {
     }
 }
 
-/// Checks that all running brokers support `level`, for a request that stores nothing. The
+/// Checks that all running brokers support a feature, for a request that stores nothing. The
 /// cluster's feature level is not raised, because that would prevent a rollback.
 ///
 /// # Errors
 /// `UNSUPPORTED` while an older broker runs.
-pub(super) fn refuse_older_brokers(image: &Image, level: u16, action: &str) -> ServiceResult<()> {
-    let Some(id) = older_broker(image, level) else {
+pub(super) fn refuse_older_brokers(image: &Image, feature: Feature, action: &str) -> ServiceResult<()> {
+    let Some(id) = older_broker(image, feature) else {
         return Ok(());
     };
     let detail = format!("broker {id} is too old to {action}: upgrade it to 0.3.0 or later");
     Err(ServiceError::new(ErrorCode::Unsupported, detail))
 }
 
-/// Returns a running broker that does not support a feature level.
-fn older_broker(image: &Image, level: u16) -> Option<BrokerId> {
+/// Returns a running broker that does not support a feature.
+fn older_broker(image: &Image, feature: Feature) -> Option<BrokerId> {
     let older = image
         .brokers
         .iter()
-        .find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < level);
+        .find(|(id, entry)| image.is_alive(**id) && !entry.supports(feature));
     older.map(|(id, _)| *id)
 }

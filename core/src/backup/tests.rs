@@ -1,9 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::delay::records::{done, wait};
-use crate::ids::At;
-use crate::record::ValueKind;
+use crate::delay::records::{Entry, Schedule, Stored, Wait, done, wait};
+use crate::ids::{At, LeaderEpoch, Offset, TopicId, TopicPartition};
+use crate::record::{Batch, BatchBuilder, Producer, ValueKind};
+use bytes::Bytes;
 use uuid::Uuid;
 
 const TO: TopicPartition = TopicPartition {
@@ -73,12 +74,13 @@ fn offsets_that_overlap_or_that_the_store_cannot_number_are_refused() {
 
 #[test]
 fn pages_of_progress_list_everything_once_while_readers_disappear() {
-    let large = |partition| Progress {
-        partition,
-        acknowledged: (0..100_000)
+    let large = |partition| {
+        let mut progress = Progress::default();
+        progress.partition = partition;
+        progress.acknowledged = (0..100_000)
             .map(|at| (1_000_000 + 2 * at, 1_000_001 + 2 * at))
-            .collect(),
-        ..Progress::default()
+            .collect();
+        progress
     };
     let (mut all, mut from, mut pages): (Vec<_>, _, _) =
         ((0..5).map(large).collect(), cursor(7, 0), 0);
@@ -122,7 +124,7 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
         .zip(log)
         .map(|(at, batch)| batch.placed(at, LeaderEpoch(1), 1_000))
         .collect();
-    let page = DelayedPage::of(2, &log, 2..14, |_| Some("t".to_owned()));
+    let page = delayed_page(2, &log, 2..14, |_| Some("t".to_owned()));
     let added: Vec<_> = page
         .added
         .iter()
@@ -136,19 +138,15 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
     assert_eq!(page.next, Some(cursor(2, 13)));
     assert_eq!(
         page.deliveries,
-        [DelayedDelivery {
-            topic: "t".into(),
-            ids: vec![cursor(2, 3)],
-            offset: Some(8)
-        }]
+        [DelayedDelivery::new("t".into(), vec![cursor(2, 3)], Some(8))]
     );
     assert_eq!(
-        DelayedPage::of(2, &log, 2..13, |_| None).next,
+        delayed_page(2, &log, 2..13, |_| None).next,
         Some(cursor(3, 0))
     );
 
     let import = DelayedImport::new("b", 0, page.added);
-    let batch = import.to_batch(TO, At::default(), 1_000).unwrap();
+    let batch = delayed_import_batch(&import, TO, At::default(), 1_000).unwrap();
     let delays: Vec<_> = batch.records().map(|record| Entry::of(&record)).collect();
     let restored = |(since, delay_ms)| {
         Entry::Wait(Wait {
@@ -163,8 +161,7 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
         ..TO
     };
     assert_ne!(
-        import
-            .to_batch(other, At::default(), 0)
+        delayed_import_batch(&import, other, At::default(), 0)
             .unwrap()
             .producer_id(),
         batch.producer_id()

@@ -15,7 +15,8 @@ mod topics;
 
 pub use balancing::{BALANCE_LEVEL, Balancing, Members, RebalanceState};
 pub use broker::{BrokerEntry, BrokerState};
-pub use entries::{PartitionEntry, Placement, TopicConfig};
+pub use entries::{PartitionEntry, Placement};
+pub use pubsub_api::topic::TopicConfig;
 pub use tenants::{TENANTS_LEVEL, Tenants};
 pub use topics::{TopicEntry, Topics};
 
@@ -358,6 +359,11 @@ impl Image {
             }
         }
         Some(())
+    }
+
+    /// Returns whether the cluster's feature level includes a feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
     }
 
     /// Returns the existing topic with that name.

@@ -302,45 +302,34 @@ pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
         && config.dedup_window_ms.is_none()
 }
 
-impl TopicConfig {
-    /// Returns whether the cleanup policy is `compact` without `delete`.
-    pub fn is_only_compacted(&self) -> bool {
-        self.compact && !has_policy(&explicit(self), "delete")
-    }
+/// Returns whether the cleanup policy is `compact` without `delete`.
+pub fn is_only_compacted(config: &TopicConfig) -> bool {
+    config.compact && !has_policy(&explicit(config), "delete")
+}
 
-    /// Returns whether Kafka consumers see the leader's timestamps instead of the producers'.
-    pub fn uses_append_time(&self) -> bool {
-        self.kafka_settings
-            .get("message.timestamp.type")
-            .is_some_and(|kind| kind == "LogAppendTime")
-    }
+/// Returns the range of timestamps that a Kafka producer's records may have, if the topic
+/// limits it. `now_ms` is called only if there is a limit.
+pub fn allowed_timestamps(config: &TopicConfig, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
+    let limit = |name| number(config: &TopicConfig.kafka_settings, name).filter(|limit| *limit < i64::MAX);
+    let before = limit("message.timestamp.before.max.ms");
+    let after = limit("message.timestamp.after.max.ms");
+    let now = before
+        .or(after)
+        .filter(|_| !config.uses_append_time())
+        .map(|_| now_ms())?;
+    Some(
+        before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
+            ..=now.saturating_add(after.unwrap_or(i64::MAX)),
+    )
+}
 
-    /// Returns the range of timestamps that a Kafka producer's records may have, if the topic
-    /// limits it. `now_ms` is called only if there is a limit.
-    pub fn allowed_timestamps(&self, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
-        let limit = |name| number(&self.kafka_settings, name).filter(|limit| *limit < i64::MAX);
-        let (before, after) = (
-            limit("message.timestamp.before.max.ms"),
-            limit("message.timestamp.after.max.ms"),
-        );
-        let now = before
-            .or(after)
-            .filter(|_| !self.uses_append_time())
-            .map(|_| now_ms())?;
-        Some(
-            before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
-                ..=now.saturating_add(after.unwrap_or(i64::MAX)),
-        )
-    }
-
-    /// Returns when records and tombstones may be removed by compaction.
-    pub fn compaction_timing(&self) -> Timing {
-        let (get, default) = (|name| number(&self.kafka_settings, name), Timing::default());
-        Timing {
-            tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
-            lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),
-            lag_max_ms: get("max.compaction.lag.ms").filter(|lag| *lag < i64::MAX),
-        }
+/// Returns when records and tombstones may be removed by compaction.
+pub fn compaction_timing(config: &TopicConfig) -> Timing {
+    let (get, default) = (|name| number(config: &TopicConfig.kafka_settings, name), Timing::default());
+    Timing {
+        tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
+        lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),
+        lag_max_ms: get("max.compaction.lag.ms").filter(|lag| *lag < i64::MAX),
     }
 }
 

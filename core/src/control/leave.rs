@@ -5,6 +5,8 @@
 //! the caller that stops the process, and does not change the image. A broker that is stopped
 //! against the advice hands over its leaderships as usual.
 
+pub use pubsub_api::leave::{Advice, LeaveRequest};
+
 use super::Risks;
 use super::image::{Image, PartitionEntry, TopicEntry};
 use crate::Mono;
@@ -34,22 +36,6 @@ pub enum Intent {
     Silent,
 }
 
-/// The request that a broker receives from the caller that wants to stop it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaveRequest {
-    /// Allow the stop immediately, even if it is unsafe.
-    pub now: bool,
-}
-
-/// The response to a `LeaveRequest`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Advice {
-    /// Whether the process should be stopped now.
-    pub may_stop: bool,
-    /// A human-readable explanation.
-    pub reason: String,
-}
-
 /// Notifies another broker that the sender is about to be stopped. The response is the receiver's
 /// own [`Intent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,24 +61,6 @@ pub struct Leaving<'a> {
     pub others: &'a BTreeMap<BrokerId, Intent>,
     /// Which brokers are waiting to regain their vote, and which have a full disk.
     pub risks: &'a Risks,
-}
-
-impl Advice {
-    /// Returns the advice that the process may be stopped.
-    pub fn go(reason: impl Into<String>) -> Self {
-        Self {
-            may_stop: true,
-            reason: reason.into(),
-        }
-    }
-
-    /// Returns the advice that the process should keep running.
-    pub fn wait(reason: impl Into<String>) -> Self {
-        Self {
-            may_stop: false,
-            reason: reason.into(),
-        }
-    }
 }
 
 impl Image {

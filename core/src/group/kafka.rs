@@ -8,6 +8,8 @@
 
 pub(super) mod rebalance;
 
+pub use crate::limits::OFFSET_METADATA_BYTES_MAX;
+
 use crate::ids::{ConsumerId, TopicId};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,8 +20,6 @@ use uuid::Uuid;
 
 /// The feature level from which coordinators understand and store everything in this module.
 pub const KAFKA_GROUPS_LEVEL: u16 = 8;
-/// The maximum size of a committed offset's metadata, in bytes. Kafka has the same limit.
-pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
 /// The assignor that gives a member the same partition numbers in all its topics. All other

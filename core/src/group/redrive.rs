@@ -7,12 +7,11 @@
 //! cause a second copy.
 
 mod letter;
-mod marks;
 
 use crate::ids::{GroupId, Offset, TopicId, TopicName};
 use crate::limits::{REDRIVE_BATCH_BYTES, REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
 pub use letter::Letter;
-pub use marks::{Marks, Span};
+pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;

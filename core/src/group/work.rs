@@ -1,11 +1,11 @@
 //! Work queue types: requests from workers, and *peeks*, the requests with which the coordinator
 //! scans a partition for jobs.
 
-pub mod backoff;
 pub mod dead_letters;
 pub mod jobs;
 mod settings;
 
+pub use pubsub_api::work::{Condition, WaitingFor, backoff};
 pub use settings::{Begin, DeadLetters, Settings, SettingsChange};
 
 use crate::access::Identity;
@@ -161,55 +161,6 @@ pub struct Worked {
     /// released clients could not parse a new [`WaitingFor`] variant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-}
-
-/// Why no records were delivered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum WaitingFor {
-    /// Nothing is left to be worked on.
-    Records,
-    /// What is left is with workers.
-    Workers,
-    /// A partition could not be read to its end in time: it has no leader, or a filter passes over many records.
-    Unknown,
-    /// Failed records are to be tried again later.
-    Retries,
-    /// The next records have keys of which an earlier one is not finished.
-    Keys,
-    /// As many records as a group may have are handed out or wait to be tried again.
-    OpenLimit,
-}
-
-/// A condition on a record's key or on one of its headers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Condition {
-    /// The header to test. If omitted, the key is tested.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub header: Option<String>,
-    /// Matches exactly this text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub equals: Option<String>,
-    /// Matches text that starts with this prefix.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub prefix: Option<String>,
-}
-
-impl Condition {
-    /// Returns whether `text` matches the condition. A missing text never matches.
-    pub fn fits(&self, text: Option<&[u8]>) -> bool {
-        let Some(text) = text else { return false };
-        self.equals
-            .as_ref()
-            .is_none_or(|whole| whole.as_bytes() == text)
-            && self
-                .prefix
-                .as_ref()
-                .is_none_or(|beginning| text.starts_with(beginning.as_bytes()))
-    }
 }
 
 /// The state of a group's work queue in one topic.

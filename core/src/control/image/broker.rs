@@ -1,5 +1,6 @@
 //! The image's entries for brokers.
 
+use crate::feature::Feature;
 use crate::ids::{BrokerEpoch, RunId, Start, StorageId};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,12 @@ pub struct BrokerEntry {
 }
 
 impl BrokerEntry {
+    /// Returns whether the broker's release supports a feature, even if the cluster does not use it
+    /// yet.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.versions.1 >= feature.level()
+    }
+
     /// Returns whether the broker is known never to have been upgraded on this volume, so that
     /// there is no upgrade to roll back.
     pub fn was_never_upgraded(&self) -> bool {

@@ -5,9 +5,10 @@
 //! the job failed, which they name, and that topic's dead-letter topic. The first is included
 //! because the record can be redriven there.
 
+pub use pubsub_api::work::DeadLetterMode;
+
 use crate::access::DEAD_LETTERS;
 use crate::ids::{GroupId, TopicName};
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// The feature level from which a group can be configured to receive the dead letters of all
@@ -34,26 +35,6 @@ pub const PUBLISHED_HEADER: &str = "dead-letter-published-ms";
 pub const ID_HEADER: &str = "dead-letter-id";
 /// The header that marks a dead letter whose original record was removed by compaction.
 pub const COMPACTED_HEADER: &str = "dead-letter-compacted";
-
-/// Whose dead letters a group receives.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub enum DeadLetterMode {
-    /// Only its own. Those of other groups are skipped and counted.
-    #[default]
-    Own,
-    /// Those of every group.
-    All,
-}
-
-impl DeadLetterMode {
-    /// Returns whether this is the default.
-    pub fn is_own(&self) -> bool {
-        *self == Self::Own
-    }
-}
 
 fn text<'a>(headers: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
     headers.get(name)?.as_str()

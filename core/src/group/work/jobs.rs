@@ -1,70 +1,13 @@
 //! Requests that list a queue's open jobs, or end their backoff.
 
-use crate::ids::Offset;
+pub use pubsub_api::work::{JobId, JobState};
+
+use crate::wire::work::OpenJob;
 use serde::{Deserialize, Serialize};
 
 /// The feature level from which jobs can be listed and retried, and a group can be paused, limited
 /// or given a backoff.
 pub const JOB_CONTROL_LEVEL: u16 = 8;
-
-/// What an open job is doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub enum JobState {
-    /// A worker has it.
-    InFlight,
-    /// It waits for its next attempt.
-    Waiting,
-    /// It is being copied to the dead-letter topic.
-    DeadLettering,
-}
-
-impl JobState {
-    /// Every state.
-    pub const ALL: [Self; 3] = [Self::InFlight, Self::Waiting, Self::DeadLettering];
-
-    /// Returns the state's name in the API.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::InFlight => "in_flight",
-            Self::Waiting => "waiting",
-            Self::DeadLettering => "dead_lettering",
-        }
-    }
-}
-
-/// Identifies a job within its topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct JobId {
-    /// The record's partition.
-    pub partition: u32,
-    /// The record's offset.
-    pub offset: u64,
-}
-
-impl JobId {
-    /// Identifies the job of a record.
-    pub fn new(partition: u32, offset: Offset) -> Self {
-        Self { partition, offset }
-    }
-
-    /// Parses `PARTITION:OFFSET`.
-    pub fn parse(text: &str) -> Option<Self> {
-        let (partition, offset) = text.split_once(':')?;
-        Some(Self::new(partition.parse().ok()?, offset.parse().ok()?))
-    }
-}
-
-impl std::fmt::Display for JobId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", self.partition, self.offset)
-    }
-}
 
 /// An operation on a group's open jobs in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,4 +38,14 @@ pub struct JobReport {
     pub last_error: Option<String>,
     /// The time until a waiting job is due, in milliseconds.
     pub wait_ms: Option<u64>,
+}
+
+impl JobReport {
+    /// Returns the job as the HTTP API lists it. `now_ms` is in milliseconds since the Unix epoch.
+    pub fn into_open_job(self, now_ms: i64) -> OpenJob {
+        let mut job = OpenJob::new(self.id, self.state, self.attempts);
+        job.last_error = self.last_error;
+        job.next_attempt_ms = self.wait_ms.map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms));
+        job
+    }
 }

@@ -5,6 +5,7 @@ use super::backoff::{Backoff, Multiplier};
 use super::dead_letters::DeadLetterMode;
 use crate::access::Identity;
 use crate::ids::{Offset, TopicName};
+use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
@@ -52,8 +53,8 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            max_attempts: 10,
-            ack_wait_ms: 30_000,
+            max_attempts: WORK_ATTEMPTS_DEFAULT,
+            ack_wait_ms: WORK_ACK_WAIT_MS_DEFAULT,
             dead_letter_topic: None,
             dead_letter_principal: None,
             ordered: true,
@@ -145,11 +146,11 @@ impl Settings {
             max_in_flight: change
                 .max_in_flight
                 .map_or(self.max_in_flight, NonZeroU32::new),
-            backoff: Backoff {
-                initial_ms: change.backoff_initial_ms.unwrap_or(self.backoff.initial_ms),
-                multiplier: change.backoff_multiplier.unwrap_or(self.backoff.multiplier),
-                max_ms: change.backoff_max_ms.unwrap_or(self.backoff.max_ms),
-            },
+            backoff: Backoff::new(
+                change.backoff_initial_ms.unwrap_or(self.backoff.initial_ms),
+                change.backoff_multiplier.unwrap_or(self.backoff.multiplier),
+                change.backoff_max_ms.unwrap_or(self.backoff.max_ms),
+            ),
         }
     }
 }

@@ -1,0 +1,464 @@
+//! The messages that a backup exports from brokers and a restore imports, and the rules that
+//! validate them.
+
+mod marks;
+
+pub use marks::{Marks, Span};
+
+use crate::ids::{
+    ConsumerId, GroupId, Offset, Reader, TopicName,
+};
+use crate::limits::{
+    OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX,
+    WORK_REASON_BYTES_MAX,
+};
+use crate::record::{Batch, BatchError};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// The feature level from which batches and consumer state can be imported.
+pub const BACKUP_LEVEL: u16 = 8;
+/// Response header of an export: the first offset that the partition retains.
+pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
+/// Response header of an export: the offset at which the next page starts.
+pub const NEXT_OFFSET_HEADER: &str = "x-pubsub-next-offset";
+/// The exclusive upper bound of offsets, because the store encodes them in 40 bits.
+pub const OFFSET_END: Offset = (1 << 40) - 1;
+/// The maximum number of batches in one import. Each batch is a row in a single transaction.
+pub const IMPORT_BATCHES_MAX: usize = 5_000;
+/// The maximum number of acknowledged job ranges in one partition, because they are logged as one
+/// record.
+pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
+/// The number of low bits of a cursor that hold a position within a partition. The remaining high
+/// bits hold the partition number in the internal topic.
+const POSITION_BITS: u32 = 48;
+/// The highest cursor. The internal topics for groups and for delayed records each have eight
+/// partitions.
+pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
+
+/// Returns the partition of the internal topic that a cursor points into, and the position there.
+pub fn split_cursor(cursor: u64) -> (u32, u64) {
+    (
+        u32::try_from(cursor >> POSITION_BITS).expect("16 bits"),
+        cursor & ((1 << POSITION_BITS) - 1),
+    )
+}
+
+/// Returns the cursor for a position in a partition of the internal topic.
+pub fn cursor(partition: u32, position: u64) -> u64 {
+    u64::from(partition) << POSITION_BITS | position
+}
+
+/// Returns the cursor at the start of the next partition, if there is one.
+pub fn cursor_after(partition: u32) -> Option<u64> {
+    Some(cursor(partition + 1, 0)).filter(|next| *next <= CURSOR_MAX)
+}
+
+/// Why an import is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImportError {
+    /// A batch is corrupt, or is not of a kind that brokers store.
+    #[error("batch {index} is invalid: {error}")]
+    Batch {
+        /// The batch's index in the request.
+        index: usize,
+        /// What is wrong with the batch.
+        error: BatchError,
+    },
+    /// Offsets overlap, decrease or are too large.
+    #[error(
+        "the offsets of the batches must increase, lie between the `from` and `end` parameters, and stay \
+        below {OFFSET_END}"
+    )]
+    Offsets,
+    /// A list has too many entries.
+    #[error("one request can contain at most {most} {what}")]
+    TooMany {
+        /// The kind of entry, for the error message.
+        what: &'static str,
+        /// The maximum number of entries.
+        most: usize,
+    },
+    /// Any other validation error.
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
+/// Returns the batches that extend a log from `from` to `end`: the batches in the body, plus gap
+/// batches for offsets without a record.
+///
+/// # Errors
+/// See [`ImportError`].
+pub fn batches_to_import(
+    mut body: Bytes,
+    from: Offset,
+    end: Option<Offset>,
+) -> Result<Vec<Batch>, ImportError> {
+    let (mut batches, mut next, mut index) = (Vec::new(), from, 0);
+    while !body.is_empty() {
+        if index == IMPORT_BATCHES_MAX {
+            return Err(ImportError::TooMany {
+                what: "batches",
+                most: IMPORT_BATCHES_MAX,
+            });
+        }
+        let batch = imported_batch(body.clone(), index)?;
+        body = body.split_off(batch.bytes().len());
+        if batch.base_offset() < next || batch.end_offset() > OFFSET_END {
+            return Err(ImportError::Offsets);
+        }
+        batches.extend(Batch::gaps(next..batch.base_offset()));
+        next = batch.end_offset();
+        index += 1;
+        batches.push(batch);
+    }
+    let end = end.unwrap_or(next);
+    if end < next || end > OFFSET_END {
+        return Err(ImportError::Offsets);
+    }
+    batches.extend(Batch::gaps(next..end));
+    Ok(batches)
+}
+
+/// Decodes the batch at `index` of an import, and removes its producer.
+///
+/// # Errors
+/// Fails if the batch is corrupt, or is not of a kind that brokers store.
+pub fn imported_batch(bytes: Bytes, index: usize) -> Result<Batch, ImportError> {
+    let batch = Batch::decode(bytes).and_then(|batch| batch.check_stored().map(|()| batch));
+    batch
+        .map(|batch| batch.without_producer())
+        .map_err(|error| ImportError::Batch { index, error })
+}
+
+/// The progress of one group or consumer in one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The topic's name. An import takes the topic from its path.
+    #[serde(default)]
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The group, if it is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub group_id: Option<GroupId>,
+    /// The consumer, if it reads without a group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub consumer_id: Option<ConsumerId>,
+    /// The committed offset; −1 for none.
+    pub committed: i64,
+    /// Jobs after the committed offset that are acknowledged: ascending ranges, each a first offset and an exclusive end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub acknowledged: Vec<(Offset, Offset)>,
+    /// Jobs that have failed and will be delivered again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retries: Vec<JobRetry>,
+    /// The text that a Kafka client stored with the committed offset.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub metadata: String,
+    /// If present, the topic is a dead-letter topic, and this is all that the entry holds: it sets no committed offset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redriven: Option<RedrivenLetters>,
+}
+
+/// The dead letters of one queue that have been redriven from one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RedrivenLetters {
+    /// The queue's topic.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub topic: TopicName,
+    /// Ascending ranges, each a first offset, an exclusive end, and the number of the queue's dead letters between them.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub ranges: Marks,
+}
+
+impl RedrivenLetters {
+    pub fn new(topic: TopicName, ranges: Marks) -> Self {
+        Self { topic, ranges }
+    }
+}
+
+/// A job that has failed and will be delivered again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JobRetry {
+    /// Its offset.
+    pub offset: u64,
+    /// Its failed attempts.
+    pub attempts: u32,
+    /// How long it still waits, ms.
+    pub wait_ms: u64,
+    /// Why it failed last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+}
+
+impl JobRetry {
+    pub fn new(offset: u64, attempts: u32, wait_ms: u64, last_error: Option<String>) -> Self {
+        Self { offset, attempts, wait_ms, last_error }
+    }
+}
+
+impl Progress {
+    /// Returns the group or consumer that this progress belongs to.
+    pub fn reader(&self) -> Reader {
+        match (&self.group_id, &self.consumer_id) {
+            (Some(group), _) => Reader::Group(group.clone()),
+            (None, Some(consumer)) => Reader::Consumer(consumer.clone()),
+            (None, None) => Reader::Anonymous,
+        }
+    }
+
+    /// Removes all progress at or after the log end `end`.
+    #[must_use]
+    pub fn before(mut self, end: Offset) -> Self {
+        self.committed = self
+            .committed
+            .min(i64::try_from(end).unwrap_or(i64::MAX) - 1);
+        self.acknowledged.retain(|(first, _)| *first < end);
+        self.acknowledged
+            .iter_mut()
+            .for_each(|range| range.1 = range.1.min(end));
+        self.retries.retain(|retry| retry.offset < end);
+        self.redriven
+            .iter_mut()
+            .for_each(|redriven| redriven.ranges.cut_at(end));
+        self
+    }
+
+    /// Validates progress that a client sent.
+    ///
+    /// # Errors
+    /// See [`ImportError`].
+    pub fn check(&self) -> Result<(), ImportError> {
+        if self.acknowledged.len() > QUEUE_RANGES_MAX {
+            return Err(ImportError::TooMany {
+                what: "acknowledged ranges",
+                most: QUEUE_RANGES_MAX,
+            });
+        }
+        if self.retries.len() > WORK_OPEN_MAX {
+            return Err(ImportError::TooMany {
+                what: "retries",
+                most: WORK_OPEN_MAX,
+            });
+        }
+        if self
+            .retries
+            .iter()
+            .flat_map(|retry| &retry.last_error)
+            .any(|text| text.len() > WORK_REASON_BYTES_MAX)
+        {
+            return Err(ImportError::TooMany {
+                what: "bytes in each last_error",
+                most: WORK_REASON_BYTES_MAX,
+            });
+        }
+        if self.metadata.len() > OFFSET_METADATA_BYTES_MAX {
+            return Err(ImportError::TooMany {
+                what: "bytes of metadata",
+                most: OFFSET_METADATA_BYTES_MAX,
+            });
+        }
+        let bounds = self
+            .acknowledged
+            .iter()
+            .flat_map(|(first, end)| [first, end]);
+        if self.committed < -1 || !bounds.is_sorted_by(|one, next| one < next) {
+            return Err(ImportError::Invalid(
+                "the committed field must be at least -1, and the ranges in the acknowledged field must be \
+                 in ascending order",
+            ));
+        }
+        if self
+            .redriven
+            .as_ref()
+            .is_some_and(|it| self.group_id.is_none() || !it.ranges.is_valid())
+        {
+            return Err(ImportError::Invalid(
+                "the field redriven requires group_id, and ascending ranges",
+            ));
+        }
+        if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {
+            return Err(ImportError::Invalid(
+                "the fields acknowledged and retries require group_id",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns this entry's position in the listing. The position is a hash, so cursors stay valid
+    /// while readers are added and removed, and reveal no names.
+    fn position(&self) -> u64 {
+        let mut key =
+            serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
+        key.extend(
+            self.redriven
+                .iter()
+                .flat_map(|redriven| redriven.topic.as_str().bytes()),
+        );
+        Sha256::digest(key)
+            .iter()
+            .take(POSITION_BITS as usize / 8)
+            .fold(0, |all, byte| all << 8 | u64::from(*byte))
+    }
+}
+
+/// One page of the progress of all groups and consumers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ProgressPage {
+    /// May be empty even if more pages follow.
+    pub progress: Vec<Progress>,
+    /// The cursor of the next page; `null` after the last one.
+    pub next: Option<u64>,
+}
+
+impl ProgressPage {
+    /// Returns the page at the cursor `from`. `all` is all progress in the cursor's partition.
+    pub fn of(all: Vec<Progress>, from: u64) -> Self {
+        let (partition, from) = split_cursor(from);
+        let mut left: Vec<_> = all.into_iter().map(|one| (one.position(), one)).collect();
+        left.retain(|(position, _)| *position >= from);
+        left.sort_by_key(|(position, _)| *position);
+        let (mut progress, mut bytes) = (Vec::new(), 0);
+        for (position, one) in left {
+            bytes += serde_json::to_vec(&one).expect("plain data").len();
+            if bytes > POLL_BYTES_MAX && position > from && !progress.is_empty() {
+                return Self {
+                    progress,
+                    next: Some(cursor(partition, position)),
+                };
+            }
+            progress.push(one);
+        }
+        Self {
+            progress,
+            next: cursor_after(partition),
+        }
+    }
+}
+
+/// The records of one delayed publish to one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DelayedBatch {
+    /// Identifies the entry within one export. An import ignores it.
+    #[serde(default)]
+    pub id: u64,
+    /// The topic's name. An import takes the topic from its path.
+    #[serde(default)]
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// When the records are due, ms since 1970.
+    pub due_ms: i64,
+    /// The topic's partition count at the time of the publish. Present if the partition was chosen by key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyed_among: Option<u32>,
+    /// The id with which the records can be cancelled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish_id: Option<uuid::Uuid>,
+    /// An uncompressed record batch, in Base64.
+    pub batch: String,
+}
+
+impl DelayedBatch {
+    /// Describes the encoded `batch`, whose partition was not chosen by key and which cannot be
+    /// cancelled.
+    pub fn new(id: u64, topic: String, partition: u32, due_ms: i64, batch: &[u8]) -> Self {
+        Self { id, topic, partition, due_ms, keyed_among: None, publish_id: None, batch: STANDARD.encode(batch) }
+    }
+
+    /// Returns the number of records in the batch, or `None` if the batch is corrupt.
+    pub fn record_count(&self) -> Option<u32> {
+        Batch::decode(STANDARD.decode(&self.batch).ok()?.into())
+            .ok()
+            .map(|batch| batch.count())
+    }
+}
+
+/// The beginning or the end of a delivery of delayed records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct DelayedDelivery {
+    /// The topic's name.
+    pub topic: String,
+    /// Ids from this or earlier pages.
+    pub ids: Vec<u64>,
+    /// Absent at the beginning. At the end, the offset of the first record, or 2^40 if keys chose other partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u64>,
+}
+
+impl DelayedDelivery {
+    pub fn new(topic: String, ids: Vec<u64>, offset: Option<u64>) -> Self {
+        Self { topic, ids, offset }
+    }
+}
+
+/// One page of the log of delayed records. Applying all pages in order gives the records that are still pending.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct DelayedPage {
+    /// Records that were accepted.
+    pub added: Vec<DelayedBatch>,
+    /// Ids from this or earlier pages that are no longer pending, as ranges with an exclusive end. The first range is what was
+    /// trimmed from the log.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub removed: Vec<(u64, u64)>,
+    /// Deliveries, in order. They tell a backup which records its copy of a partition contains.
+    #[serde(default)]
+    pub deliveries: Vec<DelayedDelivery>,
+    /// The cursor that returns what is logged from now on in this page's internal partition.
+    #[serde(default)]
+    pub end: u64,
+    /// The cursor of the next page; `null` after the last one.
+    pub next: Option<u64>,
+}
+
+/// Delayed records of one partition to import. Repeating the request creates no duplicates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DelayedImport {
+    /// Identifies the backup. Use the same value in all requests of one restore.
+    pub backup: String,
+    /// How many entries of this backup and partition were sent before these.
+    pub sequence: u32,
+    /// 1 to 1,000 entries, all of the same partition.
+    pub delayed: Vec<DelayedBatch>,
+}
+
+impl DelayedImport {
+    /// Creates a request.
+    pub fn new(backup: &str, sequence: u32, delayed: Vec<DelayedBatch>) -> Self {
+        Self {
+            backup: backup.to_owned(),
+            sequence,
+            delayed,
+        }
+    }
+
+}

@@ -1,0 +1,192 @@
+//! Deduplication by idempotency key: how a publish is identified, and what replicas store about it.
+//!
+//! A request is stored as one or more *pieces*, each appended to one partition. A replica that
+//! appends a piece keeps a [`Receipt`] for it until the topic's window ends. Receipts are sent
+//! alongside their batch and are never part of its bytes, so no client can read or forge them.
+
+pub mod codec;
+pub mod fingerprint;
+
+use crate::ids::{Offset, TopicId};
+use crate::wire::admin::Partitioner;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// The feature level from which brokers exchange receipts.
+pub const DEDUP_LEVEL: u16 = 8;
+
+/// The hash that identifies an idempotency key of one tenant in one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyHash([u64; 2]);
+
+impl KeyHash {
+    /// Hashes a key. Callers that belong to no tenant share one key space.
+    pub fn new(topic: TopicId, tenant: Option<&str>, key: &str) -> Self {
+        let named = Sha256::new()
+            .chain_update(topic.0)
+            .chain_update(tenant.unwrap_or_default());
+        // A zero byte is a safe separator, because no tenant name contains one.
+        Self(words(named.chain_update([0]).chain_update(key)))
+    }
+
+    /// Returns the number that selects the partition of records without a record key.
+    pub fn turn(self) -> u32 {
+        u32::try_from(self.0[1] >> 32).expect("32 bits")
+    }
+}
+
+fn words(hash: Sha256) -> [u64; 2] {
+    let digest = hash.finalize();
+    let (words, _) = digest.as_chunks::<8>();
+    [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
+}
+
+/// How a request's records were divided among partitions. A retry is divided in the same way, even
+/// if the topic has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    partitions: u16,
+    partitioner: Partitioner,
+}
+
+impl Layout {
+    /// Returns the layout of a topic.
+    pub fn new(partitioner: Partitioner, partitions: u32) -> Self {
+        // With one partition, all partitioners agree.
+        let partitioner = if partitions > 1 {
+            partitioner
+        } else {
+            Partitioner::default()
+        };
+        Self {
+            partitions: u16::try_from(partitions).expect("partitions are bounded by limits"),
+            partitioner,
+        }
+    }
+
+    /// Returns the number of partitions.
+    pub fn partitions(self) -> u32 {
+        self.partitions.into()
+    }
+
+    /// Returns the partitioner.
+    pub fn partitioner(self) -> Partitioner {
+        self.partitioner
+    }
+}
+
+/// Describes the request that an idempotency key was used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyUse {
+    /// See [`fingerprint::Fingerprint`].
+    pub fingerprint: u64,
+    /// How the request was divided.
+    pub layout: Layout,
+}
+
+/// The idempotency key of a publish request, with the details needed to deduplicate the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The topic that the request publishes to. Delayed records are appended to a different,
+    /// internal topic.
+    pub topic: TopicId,
+    /// The hash of the idempotency key.
+    pub key: KeyHash,
+    /// The request's fingerprint and layout.
+    pub used: KeyUse,
+    /// How long replicas remember the key.
+    pub window_ms: u32,
+}
+
+impl Claim {
+    /// Returns an id that is the same for every retry of the request. Other tenants may see this
+    /// id, so the hash also includes the id of an internal topic. They do not know that topic id,
+    /// so they cannot use the request id to verify a guess of the key.
+    pub fn request_id(&self, internal: TopicId) -> Uuid {
+        let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
+        let [high, low] = words(
+            Sha256::new()
+                .chain_update(internal.0)
+                .chain_update(numbers.as_flattened()),
+        );
+        Uuid::from_u64_pair(high, low)
+    }
+
+    /// Returns the receipts that ask a leader to append a piece only once. `piece` is the index of
+    /// the piece's first record in the request.
+    pub fn receipts(&self, piece: u32) -> Arc<[Receipts]> {
+        let list = [Receipt {
+            key: self.key,
+            used: self.used,
+            piece,
+            delta: 0,
+        }]
+        .into();
+        [Receipts {
+            topic: self.topic,
+            base_offset: 0,
+            timestamp_ms: 0,
+            left_ms: self.window_ms,
+            list,
+        }]
+        .into()
+    }
+}
+
+/// Proof that one piece of a request was appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The request's key.
+    pub key: KeyHash,
+    /// The request's fingerprint and layout.
+    pub used: KeyUse,
+    /// The index of the piece's first record in the request.
+    pub piece: u32,
+    /// The index of the piece's first record in the batch.
+    pub delta: u32,
+}
+
+/// The receipts of one batch that have the same topic and window.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipts {
+    /// See [`Claim::topic`].
+    pub topic: TopicId,
+    /// The batch's first offset when it was appended.
+    pub base_offset: Offset,
+    /// The batch's timestamp, in milliseconds since 1970.
+    pub timestamp_ms: i64,
+    /// How much of the deduplication window is left, in milliseconds. It is a duration, so that
+    /// brokers need not agree on the time.
+    pub left_ms: u32,
+    pub list: Arc<[Receipt]>,
+}
+
+/// Receipts on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredReceipts {
+    /// An id that is unique across all replicas on a broker. Ids increase, so that a commit writes
+    /// to the end of one table.
+    pub id: u64,
+    pub receipts: Receipts,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_another_one_in_another_topic_or_tenant() {
+        let hash = |topic, tenant, key| KeyHash::new(TopicId(Uuid::from_u128(topic)), tenant, key);
+        let all = [
+            hash(1, None, "ab"),
+            hash(2, None, "ab"),
+            hash(1, Some("a"), "b"),
+            hash(1, Some("a"), "ab"),
+            hash(1, Some("b"), "ab"),
+        ];
+        assert_eq!(std::collections::BTreeSet::from(all).len(), all.len());
+        assert_eq!(hash(1, None, "ab"), all[0]);
+    }
+}

@@ -1,0 +1,47 @@
+//! Deserializes maps with broker ids as keys inside tagged enums, where serde passes map keys as
+//! strings.
+
+use crate::ids::BrokerId;
+use serde::de::{self, Deserialize, Deserializer, Visitor};
+use serde::ser::{Serialize, Serializer};
+use std::collections::BTreeMap;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key(BrokerId);
+
+struct KeyVisitor;
+
+impl Visitor<'_> for KeyVisitor {
+    type Value = Key;
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a broker id")
+    }
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Key, E> {
+        u32::try_from(number)
+            .map(|id| Key(BrokerId(id)))
+            .map_err(E::custom)
+    }
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Key, E> {
+        text.parse().map(|id| Key(BrokerId(id))).map_err(E::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for Key {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(KeyVisitor)
+    }
+}
+
+pub(super) fn serialize<V: Serialize, S: Serializer>(
+    map: &BTreeMap<BrokerId, V>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    map.serialize(to)
+}
+
+pub(super) fn deserialize<'de, V: Deserialize<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<BrokerId, V>, D::Error> {
+    let map = BTreeMap::<Key, V>::deserialize(from)?;
+    Ok(map.into_iter().map(|(key, value)| (key.0, value)).collect())
+}

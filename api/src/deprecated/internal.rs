@@ -1,0 +1,468 @@
+//! Messages between brokers on the peer listener. All are authenticated with the cluster secret.
+
+use super::engine::{GossipMessage, Image, ImageHash, Op};
+use crate::ids::{
+    At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, PartEpoch, RunId,
+    Start, StorageId, TopicPartition,
+};
+use crate::record::Batch;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Header of every request between brokers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerHeader {
+    /// The sender's cluster, if it already belongs to one. A request from a different cluster is
+    /// rejected with 421.
+    pub cluster_id: Option<ClusterId>,
+    /// The sender.
+    pub from: BrokerId,
+    /// The sender's volume.
+    pub from_storage: StorageId,
+    /// The intended receiver. It is checked because another broker may have reused the address.
+    pub to: BrokerId,
+    /// Version of the messages ([`crate::limits::PROTO`]).
+    pub proto: u16,
+}
+
+/// Why a request between brokers reached the wrong receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misdirected {
+    /// The request was meant for another broker, whose address was reused.
+    OtherBroker,
+    /// The sender belongs to another cluster.
+    OtherCluster,
+}
+
+/// Checks whether broker `me` of cluster `mine` is the right receiver of a request sent to broker
+/// `to` from cluster `theirs`. Returns the reason if it is not.
+pub fn misdirected(
+    me: BrokerId,
+    mine: Option<ClusterId>,
+    to: BrokerId,
+    theirs: Option<ClusterId>,
+) -> Option<Misdirected> {
+    let foreign = mine.is_some() && theirs.is_some() && mine != theirs;
+    if to != me {
+        Some(Misdirected::OtherBroker)
+    } else {
+        foreign.then_some(Misdirected::OtherCluster)
+    }
+}
+
+/// The body of `POST /internal/messages`: control messages in the order of sending. They may be
+/// lost, duplicated or reordered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageBundle {
+    /// Identifies the sender and the intended receiver.
+    pub header: PeerHeader,
+    /// The messages.
+    pub messages: Vec<Message>,
+}
+
+// Inline, so that the serializers are compiled only for a program that calls them.
+impl MessageBundle {
+    /// Serializes the request body.
+    #[inline]
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("messages are plain data")
+    }
+
+    /// Parses a request body.
+    ///
+    /// # Errors
+    /// Fails if the body is not a JSON message bundle.
+    #[inline]
+    pub fn from_json(body: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(body)
+    }
+}
+
+/// The controller that a voter last heard from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heard {
+    /// The controller.
+    pub id: BrokerId,
+    /// Its epoch.
+    pub epoch: ControllerEpoch,
+}
+
+/// New contents of an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ImageBody {
+    /// Operations on the image at `base`.
+    Delta {
+        /// The image that they apply to.
+        base: At,
+        /// The operations, in the order in which they apply.
+        ops: Vec<Op>,
+    },
+    /// The whole image.
+    Full(Arc<Image>),
+}
+
+/// Control messages. Names of the Bully algorithm are kept: ELECTION, OK, COORDINATOR.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum Message {
+    /// Candidate to all voters: asks which voters are reachable, and whether any of them hears from
+    /// a controller. This is Bully's ELECTION, used as a pre-vote.
+    Election {
+        /// Echoed in the response.
+        round: u64,
+        /// The sender's epoch.
+        epoch: ControllerEpoch,
+        /// The sender's accepted image.
+        accepted: At,
+    },
+    /// Voter to candidate: the response to ELECTION. If the voter has a higher id than the
+    /// candidate and sets `can_lead`, this is Bully's "I take over".
+    Ok {
+        /// The round of the ELECTION.
+        round: u64,
+        /// The voter's epoch.
+        epoch: ControllerEpoch,
+        /// The voter's accepted image.
+        accepted: At,
+        /// The controller that the voter has recently heard from, if any.
+        hears: Option<Heard>,
+        /// Whether the voter could become controller itself.
+        can_lead: bool,
+        /// The voter's cluster, or `None` if its volume is empty. A new cluster is founded only if
+        /// all volumes are empty.
+        cluster_id: Option<ClusterId>,
+        /// The voter's volume.
+        storage_id: StorageId,
+        /// The voter's process.
+        start: Start,
+        /// The founding voters that the voter was configured with.
+        genesis: Option<Vec<BrokerId>>,
+    },
+    /// Candidate to voters: requests a promise. This is phase 1 of the CASPaxos register.
+    Claim {
+        /// The claimed epoch.
+        epoch: ControllerEpoch,
+        /// The candidate's accepted image.
+        accepted: At,
+        /// Identifies the start of the candidate's process. If it is earlier than the last start
+        /// that the voter knows of, the candidate's volume was rolled back.
+        start: Start,
+        /// The volume that the voter must have.
+        expect_storage: StorageId,
+        /// The last start of the voter's process that the candidate knows of. If the voter's
+        /// current start is neither this one nor a later one, the voter's volume was rolled back.
+        expect_start: Option<Start>,
+        /// Whether the current controller requested this claim, in which case leases are ignored.
+        handover: bool,
+        /// For the first epoch of a cluster: the full list of founders.
+        genesis: Option<Vec<BrokerId>>,
+    },
+    /// Voter to candidate: the response to CLAIM, sent after the promise is synced (E2).
+    Grant {
+        /// The claimed epoch if the promise is granted, otherwise the voter's current epoch.
+        epoch: ControllerEpoch,
+        /// Whether the voter promised.
+        granted: bool,
+        /// The voter's accepted image.
+        accepted: At,
+        /// The image itself, if it is fresher than the candidate's.
+        image: Option<Arc<Image>>,
+        /// The candidate's volume. The promise is not valid for another volume with the same broker
+        /// id.
+        to_storage: StorageId,
+        /// The voter's volume.
+        storage_id: StorageId,
+    },
+    /// Controller to all brokers: announces the new controller once it has committed its first
+    /// image, which is called the barrier. This is only a hint.
+    Coordinator {
+        /// The controller's epoch.
+        epoch: ControllerEpoch,
+        /// The position of the barrier image.
+        committed: At,
+    },
+    /// Controller to voters: proposes an image. This is phase 2 of the CASPaxos register.
+    Accept {
+        /// The proposer's epoch.
+        epoch: ControllerEpoch,
+        /// The position of the proposed image. Its epoch is the proposer's.
+        at: At,
+        /// Hash that the image must have.
+        hash: ImageHash,
+        /// The image.
+        body: ImageBody,
+        /// The volume that the voter must have.
+        expect_storage: StorageId,
+        /// The last start of the voter's process that the controller knows of. If the voter's
+        /// current start is neither this one nor a later one, the voter's volume was rolled back.
+        expect_start: Option<Start>,
+    },
+    /// Voter to controller: the image is synced.
+    Accepted {
+        /// The epoch of the ACCEPT.
+        epoch: ControllerEpoch,
+        /// The image position from the ACCEPT.
+        at: At,
+        /// The voter's volume. A response from a replaced volume does not count.
+        storage_id: StorageId,
+    },
+    /// Voter to controller: the voter does not have the delta's base image, and needs the full
+    /// image.
+    NeedFull {
+        /// The epoch of the ACCEPT.
+        epoch: ControllerEpoch,
+        /// The image position from the ACCEPT.
+        at: At,
+    },
+    /// The response to a message with a stale epoch.
+    Fenced {
+        /// The epoch of the broker that rejected the message.
+        epoch: ControllerEpoch,
+    },
+    /// Controller to every broker, every 250 milliseconds: renews the controller's lease and the
+    /// broker's session, and announces the committed image.
+    Heartbeat {
+        /// The controller's epoch.
+        epoch: ControllerEpoch,
+        /// Echoed in the response.
+        sequence: u64,
+        /// The newest committed image.
+        committed: At,
+    },
+    /// Broker to controller: the response to HEARTBEAT, which keeps the broker's session alive.
+    HeartbeatAck {
+        /// The epoch of the HEARTBEAT.
+        epoch: ControllerEpoch,
+        /// The sequence of the HEARTBEAT.
+        sequence: u64,
+        /// The epoch under which the process is registered, or 0 before it registers.
+        broker_epoch: BrokerEpoch,
+        /// The sender's process.
+        run_id: RunId,
+        /// The image that the sender has applied.
+        applied: At,
+        /// Whether the sender could become controller.
+        can_lead: bool,
+        /// Whether the sender is shutting down and wants its leaderships moved.
+        stopping: bool,
+        /// Whether the sender's storage accepts writes.
+        storage_ok: bool,
+        /// The feature level that the sender needs. 0 if it needs none, or if its build does not
+        /// report this.
+        #[serde(default)]
+        needs_level: u16,
+    },
+    /// Controller to a broker that lags: a committed image.
+    Committed {
+        /// The controller's epoch.
+        epoch: ControllerEpoch,
+        /// The position of the image.
+        at: At,
+        /// Hash that the image must have.
+        hash: ImageHash,
+        /// The image's contents.
+        body: ImageBody,
+    },
+    /// Current controller to the voter chosen as its successor: send CLAIM now.
+    Handover {
+        /// The current controller's epoch.
+        epoch: ControllerEpoch,
+    },
+    /// Broker to controller: admit this process.
+    Register(Registration),
+    /// Rejects the registration of a process whose broker id is in use by a newer process, or that
+    /// runs on a rolled-back volume.
+    RegisterRefused {
+        /// The refused process.
+        run_id: RunId,
+        /// The reason, for the refused process's log and exit message.
+        reason: String,
+    },
+    /// Partition leader to controller: change the in-sync replicas.
+    AlterIsr(AlterIsr),
+    /// Controller to partition leader: refuse new publishes, because leadership is about to move.
+    Pause(Pause),
+    /// Partition leader to controller: the response to PAUSE. It lists the requested partitions
+    /// that have no publish in flight.
+    Paused(Pause),
+    /// Broker to broker: exchanges hints about brokers, such as their addresses.
+    Gossip(GossipMessage),
+}
+
+impl Message {
+    /// Returns whether the message holds a whole image, which may be large.
+    pub fn holds_image(&self) -> bool {
+        matches!(
+            self,
+            Self::Accept {
+                body: ImageBody::Full(_),
+                ..
+            } | Self::Committed {
+                body: ImageBody::Full(_),
+                ..
+            } | Self::Grant { image: Some(_), .. }
+        )
+    }
+}
+
+/// The controller's request to pause partitions, or the response to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// The controller.
+    pub controller: BrokerId,
+    /// The controller's epoch.
+    pub epoch: ControllerEpoch,
+    /// Identifies the request within that epoch.
+    pub sequence: u64,
+    /// The partitions, each with the leader epoch that is to end.
+    pub partitions: Vec<(TopicPartition, LeaderEpoch)>,
+}
+
+/// The information with which a broker process registers at the controller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registration {
+    /// The broker's id.
+    pub id: BrokerId,
+    /// The broker's volume.
+    pub storage_id: StorageId,
+    /// Counts process starts on that volume.
+    pub boot: u64,
+    /// This process.
+    pub run_id: RunId,
+    /// Base URL of its client listener.
+    pub api_base: String,
+    /// Base URL of its peer listener.
+    pub peer_base: String,
+    /// Failure domain.
+    pub zone: Option<String>,
+    /// The lowest and highest feature level that the broker supports.
+    pub versions: (u16, u16),
+    /// Whether the broker encrypts the records that it stores. `None` if its build does not report
+    /// this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<bool>,
+}
+
+impl Registration {
+    /// Returns the value that identifies this start of the broker's process.
+    pub fn start(&self) -> Start {
+        Start {
+            boot: self.boot,
+            run_id: self.run_id,
+        }
+    }
+}
+
+/// A leader's request to change the in-sync replicas of one partition. Everything in it must match
+/// the image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlterIsr {
+    /// The partition whose ISR is to change.
+    pub partition: TopicPartition,
+    /// The leader that requests the change.
+    pub leader: BrokerId,
+    /// The epoch of the leader's registration.
+    pub broker_epoch: BrokerEpoch,
+    /// The leader's epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The version of the partition's state that the request is based on, used as a compare-and-set
+    /// token.
+    pub part_epoch: PartEpoch,
+    /// The requested ISR members, each with its broker epoch as known to the leader.
+    pub isr: Vec<(BrokerId, BrokerEpoch)>,
+}
+
+/// Leader to follower: batches to append. An item without batches only reports the high watermark.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicateRequest {
+    /// The sender's registration.
+    pub from_epoch: BrokerEpoch,
+    /// The receiver's registration as known to the sender. The receiver rejects the request if it
+    /// differs.
+    pub to_epoch: BrokerEpoch,
+    /// One item per partition.
+    pub items: Vec<ReplicateItem>,
+}
+
+/// One partition's part of a [`ReplicateRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicateItem {
+    /// The partition to replicate.
+    pub partition: TopicPartition,
+    /// The leader's epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// Offset at which `batches` start; the follower's log must match up to here.
+    pub from: Offset,
+    /// Leader epoch of the record before `from` (0 when `from` is the log's start).
+    pub prev_epoch: LeaderEpoch,
+    /// Whole batches, contiguous from `from`.
+    pub batches: Vec<Batch>,
+    /// The leader's high watermark.
+    pub high_watermark: Offset,
+    /// The leader's first offset.
+    pub log_start: Offset,
+}
+
+/// Follower to leader: the response to a replication request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicateReply {
+    /// The follower's registration.
+    pub broker_epoch: BrokerEpoch,
+    /// One outcome per item, in request order.
+    pub outcomes: Vec<ReplicateOutcome>,
+}
+
+/// The result of one [`ReplicateItem`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicateOutcome {
+    /// The follower's synced log matches the leader's below `match_end`. The follower's log may
+    /// extend further, but the request did not prove that the rest matches.
+    Matched {
+        /// The exclusive end of the range that is proven to match.
+        match_end: Offset,
+    },
+    /// The logs differ before `from`. The leader retries from an offset where they may agree
+    /// (KIP-101, KIP-279).
+    Diverged {
+        /// The follower's largest epoch not above the item's `prev_epoch`.
+        epoch: LeaderEpoch,
+        /// End offset of that epoch on the follower.
+        end_offset: Offset,
+    },
+    /// The follower knows a newer leader.
+    Fenced {
+        /// The newer leader's epoch.
+        leader_epoch: LeaderEpoch,
+    },
+    /// The follower's image does not, or not yet, assign this replica to the follower, or the
+    /// request names another registration of the follower.
+    Unknown,
+    /// The follower's disk is full.
+    Full,
+}
+
+/// The bounds of one partition's log on its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionEnds {
+    /// The partition that the bounds belong to.
+    pub partition: TopicPartition,
+    /// The leader's epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The first retained offset.
+    pub log_start: Offset,
+    /// Records below it are committed.
+    pub high_watermark: Offset,
+    /// Records below it may have been acknowledged.
+    pub acked_end: Offset,
+}
+
+impl PartitionEnds {
+    /// Returns the number of records that remain for a reader with this committed offset (−1 for
+    /// none). Records deleted by retention are not counted.
+    pub fn lag(&self, committed: i64) -> u64 {
+        let next = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
+        self.high_watermark.saturating_sub(next.max(self.log_start))
+    }
+}

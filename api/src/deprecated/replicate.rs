@@ -1,0 +1,167 @@
+//! The binary encoding of a [`ReplicateRequest`], the body of `POST /internal/replicate`. The
+//! response is JSON.
+//!
+//! Integers are little-endian. A request is `from epoch u64 · to epoch u64 · item count u32`,
+//! followed by its items. An item is `topic 16 bytes · partition u32 · leader epoch u32 · from u64
+//! · previous epoch u32 · high watermark u64 · log start u64 · length of the batches u32 ·
+//! batches`. Each batch is encoded as [`crate::record`] specifies, preceded by its receipts if it
+//! has any.
+
+use crate::ids::{BrokerEpoch, LeaderEpoch, TopicId, TopicPartition};
+use crate::limits::{REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
+use crate::record::{Batch, BatchError};
+use crate::wire::internal::{ReplicateItem, ReplicateRequest};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use uuid::Uuid;
+
+const REQUEST_BYTES: usize = 20;
+const ITEM_BYTES: usize = 56;
+const _: () = assert!(
+    ITEM_BYTES <= REPLICATE_ITEM_BYTES,
+    "the bound of an item without batches must hold"
+);
+
+/// Why bytes are not a replication request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplicateDecodeError {
+    /// The request exceeds the size limit.
+    #[error("the request has {length} bytes, more than the limit")]
+    TooLong {
+        /// The size of the request in bytes.
+        length: usize,
+    },
+    /// The request is truncated, or is followed by extra bytes.
+    #[error("the request's length does not fit its contents: found {have} bytes, expected {want}")]
+    Length {
+        /// Bytes left.
+        have: usize,
+        /// Bytes expected.
+        want: usize,
+    },
+    /// A batch is corrupt.
+    #[error("a batch of item {item} is corrupt")]
+    Batch {
+        /// Index of the item, from 0.
+        item: usize,
+        /// Why the batch is invalid.
+        #[source]
+        source: BatchError,
+    },
+    /// Batches are not contiguous from the item's start.
+    #[error("the batches of item {item} are not contiguous")]
+    Gap {
+        /// Index of the item, from 0.
+        item: usize,
+    },
+}
+
+/// Returns the request's bytes. The batches are copied once, into the body.
+pub fn encode(request: &ReplicateRequest) -> Bytes {
+    let batches = |item: &ReplicateItem| item.batches.iter().map(Batch::link_length).sum::<usize>();
+    let length = request
+        .items
+        .iter()
+        .map(|item| ITEM_BYTES + batches(item))
+        .sum::<usize>();
+    let mut bytes = BytesMut::with_capacity(REQUEST_BYTES + length);
+    let field = |length: usize| u32::try_from(length).expect("requests are bounded by limits");
+    bytes.put_u64_le(request.from_epoch.0);
+    bytes.put_u64_le(request.to_epoch.0);
+    bytes.put_u32_le(field(request.items.len()));
+    for item in &request.items {
+        bytes.put_slice(item.partition.topic.0.as_bytes());
+        bytes.put_u32_le(item.partition.partition);
+        bytes.put_u32_le(item.leader_epoch.0);
+        bytes.put_u64_le(item.from);
+        bytes.put_u32_le(item.prev_epoch.0);
+        bytes.put_u64_le(item.high_watermark);
+        bytes.put_u64_le(item.log_start);
+        bytes.put_u32_le(field(batches(item)));
+        for batch in &item.batches {
+            batch.put_receipts(&mut bytes);
+            bytes.put_slice(batch.bytes());
+        }
+    }
+    bytes.freeze()
+}
+
+/// Decodes a request and validates every batch in it. The batches share the memory of `bytes`.
+///
+/// # Errors
+/// See [`ReplicateDecodeError`].
+pub fn decode(mut bytes: Bytes) -> Result<ReplicateRequest, ReplicateDecodeError> {
+    if bytes.len() > REPLICATE_BODY_BYTES_MAX {
+        return Err(ReplicateDecodeError::TooLong {
+            length: bytes.len(),
+        });
+    }
+    need(&bytes, REQUEST_BYTES)?;
+    let from_epoch = BrokerEpoch(bytes.get_u64_le());
+    let to_epoch = BrokerEpoch(bytes.get_u64_le());
+    let count = usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX);
+    // Check the count against the available bytes before allocating memory for it.
+    need(&bytes, count.saturating_mul(ITEM_BYTES))?;
+    let mut items = Vec::with_capacity(count);
+    for index in 0..count {
+        items.push(decode_item(&mut bytes, index)?);
+    }
+    if bytes.is_empty() {
+        Ok(ReplicateRequest {
+            from_epoch,
+            to_epoch,
+            items,
+        })
+    } else {
+        Err(ReplicateDecodeError::Length {
+            have: bytes.len(),
+            want: 0,
+        })
+    }
+}
+
+fn need(bytes: &Bytes, want: usize) -> Result<(), ReplicateDecodeError> {
+    let have = bytes.len();
+    if have < want {
+        Err(ReplicateDecodeError::Length { have, want })
+    } else {
+        Ok(())
+    }
+}
+
+fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, ReplicateDecodeError> {
+    need(bytes, ITEM_BYTES)?;
+    let mut topic = [0; 16];
+    bytes.copy_to_slice(&mut topic);
+    let partition = TopicPartition {
+        topic: TopicId(Uuid::from_bytes(topic)),
+        partition: bytes.get_u32_le(),
+    };
+    let leader_epoch = LeaderEpoch(bytes.get_u32_le());
+    let from = bytes.get_u64_le();
+    let prev_epoch = LeaderEpoch(bytes.get_u32_le());
+    let high_watermark = bytes.get_u64_le();
+    let log_start = bytes.get_u64_le();
+    let length = usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX);
+    need(bytes, length)?;
+    let mut body = bytes.split_to(length);
+    let mut batches: Vec<Batch> = Vec::new();
+    let mut end = from;
+    while !body.is_empty() {
+        let batch = Batch::take_from_link(&mut body)
+            .map_err(|source| ReplicateDecodeError::Batch { item, source })?;
+        if batch.base_offset() != end {
+            return Err(ReplicateDecodeError::Gap { item });
+        }
+        end = batch.end_offset();
+        batches.push(batch);
+    }
+    Ok(ReplicateItem {
+        partition,
+        leader_epoch,
+        from,
+        prev_epoch,
+        batches,
+        high_watermark,
+        log_start,
+    })
+}

@@ -1,0 +1,37 @@
+//! The bodies with which a broker is asked whether the cluster can safely continue without it.
+
+use serde::{Deserialize, Serialize};
+
+/// The request that a broker receives from the caller that wants to stop it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaveRequest {
+    /// Allow the stop immediately, even if it is unsafe.
+    pub now: bool,
+}
+
+/// The response to a `LeaveRequest`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advice {
+    /// Whether the process should be stopped now.
+    pub may_stop: bool,
+    /// A human-readable explanation.
+    pub reason: String,
+}
+
+impl Advice {
+    /// Returns the advice that the process may be stopped.
+    pub fn go(reason: impl Into<String>) -> Self {
+        Self {
+            may_stop: true,
+            reason: reason.into(),
+        }
+    }
+
+    /// Returns the advice that the process should keep running.
+    pub fn wait(reason: impl Into<String>) -> Self {
+        Self {
+            may_stop: false,
+            reason: reason.into(),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The configuration of a topic, as brokers store and describe it.
+
+use crate::limits::DEDUP_WINDOW_MS_DEFAULT;
+use crate::record::Compression;
+use crate::wire::admin::Partitioner;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Settings of one topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicConfig {
+    /// The requested number of replicas. `partitions[].replicas` may differ while brokers are
+    /// missing.
+    pub replication_factor: u32,
+    /// The minimum number of in-sync replicas for accepting a publish with `acks=all`. It is also
+    /// the size below which the ISR does not shrink.
+    pub min_isr: u32,
+    /// Delete records older than this, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_ms: Option<u64>,
+    /// Delete the oldest records when a partition exceeds this size, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_bytes: Option<u64>,
+    /// Keep only the newest record of each key.
+    #[serde(default)]
+    pub compact: bool,
+    /// Reject records larger than this, in bytes. `None` means [`crate::limits::RECORD_BYTES_MAX`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_record_bytes: Option<u64>,
+    /// How the leader compresses batches that arrive uncompressed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<Compression>,
+    /// Whether to elect a live replica outside the ISR once no ISR member is alive. This can lose
+    /// acknowledged records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unclean_election: bool,
+    /// Opaque JSON that is stored for the program that manages the topic, such as the operator's
+    /// owner reference.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<serde_json::Value>,
+    /// How a key selects its partition.
+    #[serde(default, skip_serializing_if = "Partitioner::is_default")]
+    pub partitioner: Partitioner,
+    /// How long idempotency keys are remembered. `None` means [`DEDUP_WINDOW_MS_DEFAULT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dedup_window_ms: Option<u64>,
+    /// The Kafka settings that the other fields do not represent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_settings: BTreeMap<String, String>,
+}
+
+impl TopicConfig {
+    /// Returns the default settings with the given replication factor and `min_isr`.
+    pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
+        Self {
+            replication_factor,
+            min_isr,
+            retention_ms: None,
+            retention_bytes: None,
+            compact: false,
+            max_record_bytes: None,
+            compression: None,
+            unclean_election: false,
+            owner: None,
+            partitioner: Partitioner::default(),
+            dedup_window_ms: None,
+            kafka_settings: BTreeMap::new(),
+        }
+    }
+
+    /// Returns how long idempotency keys are remembered, in milliseconds.
+    pub fn dedup_window(&self) -> u32 {
+        self.dedup_window_ms.map_or(DEDUP_WINDOW_MS_DEFAULT, |ms| {
+            u32::try_from(ms).unwrap_or(u32::MAX)
+        })
+    }
+
+    /// Returns whether Kafka consumers see the leader's timestamps instead of the producers'.
+    pub fn uses_append_time(&self) -> bool {
+        self.kafka_settings
+            .get("message.timestamp.type")
+            .is_some_and(|kind| kind == "LogAppendTime")
+    }
+}

@@ -1,0 +1,19 @@
+//! The bodies, headers and error codes of the HTTP API.
+
+pub mod admin;
+pub mod client;
+pub mod dedup;
+pub mod delayed;
+pub mod discovery;
+pub mod error;
+pub mod metrics;
+pub mod moment;
+pub mod purge;
+pub mod rebalance;
+pub mod redrive;
+pub mod tenants;
+pub mod transactions;
+pub mod work;
+
+#[allow(deprecated)]
+pub use crate::deprecated::{internal, link, replicate};

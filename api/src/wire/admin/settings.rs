@@ -1,0 +1,239 @@
+//! Request bodies that set a topic's settings.
+
+use super::{Partitioner, present};
+use crate::ids::BrokerId;
+use crate::record::Compression;
+use crate::topic::TopicConfig;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Defines methods that replace one field each, because other crates cannot write a literal of a
+/// non-exhaustive struct.
+macro_rules! setters {
+    ($($method:ident($field:ident: $type:ty);)*) => {$(
+        #[doc = concat!("Replaces [`Self::", stringify!($field), "`].")]
+        #[must_use]
+        pub fn $method(mut self, $field: $type) -> Self {
+            self.$field = $field;
+            self
+        }
+    )*};
+}
+
+/// Body of `PATCH /admin/topics/{name}`. An omitted setting keeps its value. In a new topic, it gets its default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AlterTopicRequest))]
+#[non_exhaustive]
+pub struct TopicPatch {
+    /// New number of partitions. It cannot be lower than the current number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u32>,
+    /// New number of replicas per partition. Added replicas catch up; surplus ones are dropped once enough others are in sync.
+    #[serde(default, alias = "rf", skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+    /// Minimum number of in-sync replicas for a publish. While it has its default value, it changes with the replication factor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_isr: Option<u32>,
+    /// Delete records older than this; `null` for no limit.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub retention_ms: Option<Option<u64>>,
+    /// Delete the oldest records when a partition exceeds this size; `null` for no limit.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub retention_bytes: Option<Option<u64>>,
+    /// Keep only the newest record of each key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact: Option<bool>,
+    /// Reject records larger than this; `null` for the global limit.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
+    pub max_record_bytes: Option<Option<u64>>,
+    /// Compression that the leader applies to uncompressed batches: `lz4` or `zstd`; `null` for none.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub compression: Option<Option<Compression>>,
+    /// Allow an out-of-sync replica to become leader when no in-sync replica is alive. Acknowledged records that it lacks are LOST.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unclean_election: Option<bool>,
+    /// Opaque JSON that identifies the program that manages the topic; `null` removes it.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
+    pub owner: Option<Option<serde_json::Value>>,
+    /// How a record's key selects its partition: `crc32c` (default), or `murmur2` as in Kafka's Java client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub partitioner: Option<Partitioner>,
+    /// How long the topic remembers an `Idempotency-Key`, in milliseconds, up to 7 days. `null` restores the default of 120000.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1, maximum = 604800000))]
+    pub dedup_window_ms: Option<Option<u64>>,
+    /// Kafka topic settings by name, such as `delete.retention.ms`. Values are strings; `null` restores a default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub kafka_settings: BTreeMap<String, Option<String>>,
+}
+
+impl TopicPatch {
+    /// Returns the settings that give a new topic the same configuration as `config`, except for
+    /// the owner.
+    pub fn like(config: &TopicConfig) -> Self {
+        let kafka_settings = config
+            .kafka_settings
+            .iter()
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
+        Self {
+            partitions: None,
+            replication_factor: Some(config.replication_factor),
+            min_isr: Some(config.min_isr),
+            retention_ms: config.retention_ms.map(Some),
+            retention_bytes: config.retention_bytes.map(Some),
+            compact: config.compact.then_some(true),
+            max_record_bytes: config.max_record_bytes.map(Some),
+            compression: config.compression.map(Some),
+            unclean_election: config.unclean_election.then_some(true),
+            owner: None,
+            partitioner: Some(config.partitioner).filter(|partitioner| !partitioner.is_default()),
+            dedup_window_ms: config.dedup_window_ms.map(Some),
+            kafka_settings: kafka_settings.collect(),
+        }
+    }
+
+    setters! {
+        with_partitions(partitions: Option<u32>);
+        with_replication_factor(replication_factor: Option<u32>);
+        with_min_isr(min_isr: Option<u32>);
+        with_retention_ms(retention_ms: Option<Option<u64>>);
+        with_retention_bytes(retention_bytes: Option<Option<u64>>);
+        with_compact(compact: Option<bool>);
+        with_max_record_bytes(max_record_bytes: Option<Option<u64>>);
+        with_compression(compression: Option<Option<Compression>>);
+        with_unclean_election(unclean_election: Option<bool>);
+        with_owner(owner: Option<Option<serde_json::Value>>);
+        with_partitioner(partitioner: Option<Partitioner>);
+        with_dedup_window_ms(dedup_window_ms: Option<Option<u64>>);
+        with_kafka_settings(kafka_settings: BTreeMap<String, Option<String>>);
+    }
+}
+
+/// Body of `POST /admin/topics`. You can also send each field as a query parameter instead.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CreateTopicRequest))]
+#[non_exhaustive]
+pub struct TopicCreation {
+    /// Its name.
+    pub name: String,
+    /// Number of partitions; default 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u32>,
+    /// Replicas per partition, at most one per broker; default 3, or the number of brokers if lower.
+    #[serde(default, alias = "rf", skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+    /// Preferred leader of partition 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
+    pub owner_id: Option<BrokerId>,
+    /// Minimum number of in-sync replicas for a publish; default 2 with three or more replicas, otherwise 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_isr: Option<u32>,
+    /// Delete records older than this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_ms: Option<u64>,
+    /// Delete the oldest records when a partition exceeds this size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_bytes: Option<u64>,
+    /// Keep only the newest record of each key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact: Option<bool>,
+    /// Reject records larger than this. The default and maximum is the global limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_record_bytes: Option<u64>,
+    /// Compression that the leader applies to uncompressed batches; default none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub compression: Option<Compression>,
+    /// Allow an out-of-sync replica to become leader when no in-sync replica is alive. Acknowledged records that it lacks are LOST.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unclean_election: Option<bool>,
+    /// Opaque JSON that identifies the program that manages the topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<serde_json::Value>,
+    /// How a record's key selects its partition: `crc32c` (default), or `murmur2` as in Kafka's Java client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub partitioner: Option<Partitioner>,
+    /// How long the topic remembers an `Idempotency-Key`, in milliseconds, up to 7 days. `null` restores the default of 120000.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1, maximum = 604800000))]
+    pub dedup_window_ms: Option<Option<u64>>,
+    /// Kafka topic settings by name, such as `delete.retention.ms`. Values are strings; `null` restores a default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub kafka_settings: BTreeMap<String, Option<String>>,
+}
+
+impl TopicCreation {
+    /// Creates a request for a topic with this name and the default settings.
+    pub fn named(name: impl Into<String>) -> Self {
+        Self::new(name, TopicPatch::default())
+    }
+
+    /// Creates a request for a topic with this name and these settings.
+    pub fn new(name: impl Into<String>, settings: TopicPatch) -> Self {
+        Self {
+            name: name.into(),
+            partitions: settings.partitions,
+            replication_factor: settings.replication_factor,
+            owner_id: None,
+            min_isr: settings.min_isr,
+            retention_ms: settings.retention_ms.flatten(),
+            retention_bytes: settings.retention_bytes.flatten(),
+            compact: settings.compact,
+            max_record_bytes: settings.max_record_bytes.flatten(),
+            compression: settings.compression.flatten(),
+            unclean_election: settings.unclean_election,
+            owner: settings.owner.flatten(),
+            partitioner: settings.partitioner,
+            dedup_window_ms: settings.dedup_window_ms,
+            kafka_settings: settings.kafka_settings,
+        }
+    }
+
+    /// Returns the requested settings.
+    pub fn settings(&self) -> TopicPatch {
+        TopicPatch {
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            min_isr: self.min_isr,
+            retention_ms: self.retention_ms.map(Some),
+            retention_bytes: self.retention_bytes.map(Some),
+            compact: self.compact,
+            max_record_bytes: self.max_record_bytes.map(Some),
+            compression: self.compression.map(Some),
+            unclean_election: self.unclean_election,
+            owner: self.owner.clone().map(Some),
+            partitioner: self.partitioner,
+            dedup_window_ms: self.dedup_window_ms,
+            kafka_settings: self.kafka_settings.clone(),
+        }
+    }
+
+    setters! {
+        with_partitions(partitions: Option<u32>);
+        with_replication_factor(replication_factor: Option<u32>);
+        with_owner_id(owner_id: Option<BrokerId>);
+        with_min_isr(min_isr: Option<u32>);
+        with_retention_ms(retention_ms: Option<u64>);
+        with_retention_bytes(retention_bytes: Option<u64>);
+        with_compact(compact: Option<bool>);
+        with_max_record_bytes(max_record_bytes: Option<u64>);
+        with_compression(compression: Option<Compression>);
+        with_unclean_election(unclean_election: Option<bool>);
+        with_owner(owner: Option<serde_json::Value>);
+        with_partitioner(partitioner: Option<Partitioner>);
+        with_dedup_window_ms(dedup_window_ms: Option<Option<u64>>);
+        with_kafka_settings(kafka_settings: BTreeMap<String, Option<String>>);
+    }
+}

@@ -1,0 +1,217 @@
+//! A group's settings for a work queue, and the queue's record counts.
+
+use super::{BeginAt, DeadLetterMode};
+use crate::access::DEAD_LETTERS;
+use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT};
+use crate::work::backoff::{Backoff, Multiplier};
+use crate::work::Condition;
+use serde::{Deserialize, Serialize};
+
+/// Body of `PATCH /groups/{group}`: a group's settings for one topic. Omitted settings keep their values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GroupSettingsRequest))]
+#[non_exhaustive]
+pub struct WorkSettings {
+    /// The topic.
+    pub topic: String,
+    /// A record is dead-lettered after this many failed attempts, 1 to 1000; default 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// A record is redelivered unless it is acknowledged or renewed within this time: 1000 to 43200000 ms; default 30000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_wait_ms: Option<u64>,
+    /// The dead-letter topic. An empty string selects the default, `<topic>.dead`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_topic: Option<String>,
+    /// Whether records with the same key are processed one at a time, in order; default true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ordered: Option<bool>,
+    /// Only records that match all conditions are delivered; the others count as acknowledged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<Vec<Condition>>,
+    /// Where a group without committed offsets starts: `earliest`, or `latest` for what is published from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<BeginAt>,
+    /// When reading a dead-letter topic: receive only records that failed in this group (`own`, default), or those of `all` groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<DeadLetterMode>,
+    /// While true, no records are delivered. Records in flight can still be acknowledged. Default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
+    /// The most records that may be in flight, over all workers and partitions; default 0, which means no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_in_flight: Option<u32>,
+    /// The delay after the first failed attempt, 0 to 86400000 ms; default 1000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff_initial_ms: Option<u64>,
+    /// Each further failure multiplies the delay by this number, 1 to 100; default 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<f64>))]
+    pub backoff_multiplier: Option<Multiplier>,
+    /// The longest delay, 0 to 86400000 ms; default 600000. It also limits the first delay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff_max_ms: Option<u64>,
+}
+
+impl WorkSettings {
+    /// Returns a request that changes nothing.
+    pub fn new(topic: impl Into<String>) -> Self {
+        Self {
+            topic: topic.into(),
+            max_attempts: None,
+            ack_wait_ms: None,
+            dead_letter_topic: None,
+            ordered: None,
+            filter: None,
+            from: None,
+            dead_letters: None,
+            paused: None,
+            max_in_flight: None,
+            backoff_initial_ms: None,
+            backoff_multiplier: None,
+            backoff_max_ms: None,
+        }
+    }
+
+    /// Omits each setting that brokers of version 0.2.0 would reject, if the setting has its
+    /// default value.
+    #[must_use]
+    pub fn without_new_defaults(self) -> Self {
+        let backoff = Backoff::default();
+        Self {
+            dead_letters: self.dead_letters.filter(|mode| !mode.is_own()),
+            paused: self.paused.filter(|paused| *paused),
+            max_in_flight: self.max_in_flight.filter(|limit| *limit > 0),
+            backoff_initial_ms: self
+                .backoff_initial_ms
+                .filter(|ms| *ms != backoff.initial_ms),
+            backoff_multiplier: self
+                .backoff_multiplier
+                .filter(|factor| *factor != backoff.multiplier),
+            backoff_max_ms: self.backoff_max_ms.filter(|ms| *ms != backoff.max_ms),
+            ..self
+        }
+    }
+}
+
+/// A group's settings for one topic, and the state of its records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GroupWork))]
+#[non_exhaustive]
+pub struct WorkStatus {
+    /// The topic.
+    pub topic: String,
+    /// A record is dead-lettered after this many failed attempts.
+    pub max_attempts: u32,
+    /// A record is redelivered unless it is acknowledged or renewed within this time, in ms.
+    pub ack_wait_ms: u64,
+    /// The dead-letter topic.
+    pub dead_letter_topic: String,
+    /// Why records cannot be written to the dead-letter topic now. They stay unacknowledged until the write succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_error: Option<String>,
+    /// Whether records with the same key are processed one at a time, in order.
+    pub ordered: bool,
+    /// Which records are delivered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filter: Vec<Condition>,
+    /// Where the group started.
+    pub from: BeginAt,
+    /// When reading a dead-letter topic: whether the group receives only its `own` failed records, or those of `all` groups.
+    #[serde(default)]
+    pub dead_letters: DeadLetterMode,
+    /// Whether delivery is paused.
+    #[serde(default)]
+    pub paused: bool,
+    /// The most records that may be in flight; 0 means no limit.
+    #[serde(default)]
+    pub max_in_flight: u32,
+    /// The delay after the first failed attempt, in ms.
+    #[serde(default = "default_initial_ms")]
+    pub backoff_initial_ms: u64,
+    /// Each further failure multiplies the delay by this number.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
+    pub backoff_multiplier: Multiplier,
+    /// The longest delay, in ms.
+    #[serde(default = "default_max_ms")]
+    pub backoff_max_ms: u64,
+    /// Number of workers that are waiting for a record.
+    pub waiting_workers: u64,
+    /// Number of records that workers have taken and not yet acknowledged.
+    pub out: u64,
+    /// Number of records that are waiting for a retry.
+    pub retries: u64,
+    /// Number of records that are being dead-lettered.
+    pub dying: u64,
+    /// Number of unacknowledged records that retention or compaction has removed since the group's coordinator started.
+    pub expired: u64,
+    /// Number of records that the filter has skipped since the group was created or reset.
+    #[serde(default)]
+    pub filtered: u64,
+    /// Number of dead letters skipped because they failed in other groups, since this group was created or reset.
+    #[serde(default)]
+    pub skipped_dead_letters: u64,
+}
+
+fn default_initial_ms() -> u64 {
+    Backoff::default().initial_ms
+}
+
+fn default_max_ms() -> u64 {
+    Backoff::default().max_ms
+}
+
+impl WorkStatus {
+    /// Returns the status of a queue that has the default settings and no jobs.
+    pub fn idle(topic: String) -> Self {
+        let backoff = Backoff::default();
+        Self {
+            dead_letter_topic: format!("{topic}{DEAD_LETTERS}"),
+            topic,
+            dead_letter_error: None,
+            max_attempts: WORK_ATTEMPTS_DEFAULT,
+            ack_wait_ms: WORK_ACK_WAIT_MS_DEFAULT,
+            ordered: true,
+            filter: Vec::new(),
+            from: BeginAt::Earliest,
+            dead_letters: DeadLetterMode::Own,
+            paused: false,
+            max_in_flight: 0,
+            backoff_initial_ms: backoff.initial_ms,
+            backoff_multiplier: backoff.multiplier,
+            backoff_max_ms: backoff.max_ms,
+            waiting_workers: 0,
+            out: 0,
+            retries: 0,
+            dying: 0,
+            expired: 0,
+            filtered: 0,
+            skipped_dead_letters: 0,
+        }
+    }
+}
+
+impl From<WorkStatus> for WorkSettings {
+    /// Returns the request that gives a new group these settings. It omits the defaults that older
+    /// brokers would reject.
+    fn from(work: WorkStatus) -> Self {
+        Self {
+            topic: work.topic,
+            max_attempts: Some(work.max_attempts),
+            ack_wait_ms: Some(work.ack_wait_ms),
+            dead_letter_topic: Some(work.dead_letter_topic),
+            ordered: Some(work.ordered),
+            filter: Some(work.filter),
+            from: Some(work.from),
+            dead_letters: Some(work.dead_letters),
+            paused: Some(work.paused),
+            max_in_flight: Some(work.max_in_flight),
+            backoff_initial_ms: Some(work.backoff_initial_ms),
+            backoff_multiplier: Some(work.backoff_multiplier),
+            backoff_max_ms: Some(work.backoff_max_ms),
+        }
+        .without_new_defaults()
+    }
+}

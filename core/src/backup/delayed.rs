@@ -1,0 +1,135 @@
+//! Converts between the log of delayed records and its form in a backup.
+
+use crate::delay::records::{Entry, Schedule, Stored, Wait, bytes_max, push_wait};
+use crate::ids::{At, LeaderEpoch, Offset, TopicId, TopicPartition};
+use crate::limits::DELAY_DELIVERY_REQUESTS_MAX;
+use crate::record::{Batch, BatchBuilder, Producer, Record};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use pubsub_api::backup::{
+    DelayedBatch, DelayedDelivery, DelayedImport, DelayedPage, ImportError, cursor, cursor_after, imported_batch,
+};
+use sha2::{Digest, Sha256};
+
+/// Builds the page for batches of one partition of the internal topic. `log` is the committed
+/// range of that partition, looked up after the batches were read.
+pub fn delayed_page(
+    partition: u32,
+    batches: &[Batch],
+    log: std::ops::Range<Offset>,
+    name_of: impl Fn(TopicId) -> Option<String>,
+) -> DelayedPage {
+    let id = |offset| cursor(partition, offset);
+    let read_end = batches
+        .last()
+        .map(Batch::end_offset)
+        .filter(|end| *end < log.end);
+
+    let mut page = DelayedPage::default();
+    page.end = id(log.end);
+    page.next = read_end.map(id).or(cursor_after(partition));
+    // Report the trimmed part of the log as removed. The log is never trimmed past the first
+    // pending record.
+    page.removed.push((id(0), id(log.start)));
+
+    let delivery = |topic, offsets: &[Offset], offset| {
+        let ids = offsets.iter().copied().map(id).collect();
+        name_of(topic).map(|topic| DelayedDelivery::new(topic, ids, offset))
+    };
+    for record in batches.iter().flat_map(Batch::records) {
+        let gone = match Entry::of(&record) {
+            Entry::Wait(wait) => {
+                let added = name_of(wait.to.topic)
+                    .map(|name| delayed(id(record.offset), name, &wait, &record));
+                page.added.extend(added);
+                page.deliveries.extend(
+                    wait.intent
+                        .and_then(|_| delivery(wait.to.topic, &[record.offset], None)),
+                );
+                wait.instead_of.into_iter().collect()
+            }
+            Entry::Intent(claim) => {
+                page.deliveries
+                    .extend(delivery(claim.to.topic, &claim.offsets, None));
+                Vec::new()
+            }
+            Entry::Done(offsets) => {
+                let stored = Stored::of(&record);
+                page.deliveries.extend(
+                    stored.and_then(|it| delivery(it.topic, &offsets, Some(it.offset))),
+                );
+                offsets
+            }
+            Entry::Other => Vec::new(),
+        };
+        page.removed
+            .extend(gone.into_iter().map(|offset| (id(offset), id(offset) + 1)));
+    }
+    page
+}
+
+fn delayed(id: u64, topic: String, wait: &Wait, record: &Record<'_>) -> DelayedBatch {
+    let due_ms = wait.due_ms(record.timestamp_ms);
+    let mut batch = DelayedBatch::new(id, topic, wait.to.partition, due_ms, record.value);
+    batch.keyed_among = wait.keyed_among;
+    batch.publish_id = Some(wait.id_of(record));
+    batch
+}
+
+/// Returns the batch for the internal topic. Records keep their due time, and are due
+/// immediately if it has passed.
+///
+/// # Errors
+/// See [`ImportError`].
+pub fn delayed_import_batch(
+    import: &DelayedImport,
+    to: TopicPartition,
+    known_at: At,
+    now_ms: i64,
+) -> Result<Batch, ImportError> {
+    if import.delayed.len() > DELAY_DELIVERY_REQUESTS_MAX {
+        return Err(ImportError::TooMany {
+            what: "delayed batches",
+            most: DELAY_DELIVERY_REQUESTS_MAX,
+        });
+    }
+    let mut builder = BatchBuilder::new();
+    for (index, one) in import.delayed.iter().enumerate() {
+        let bytes = STANDARD
+            .decode(&one.batch)
+            .map_err(|_| ImportError::Invalid("batch must be Base64"))?;
+        let records = imported_batch(bytes.into(), index)?;
+        if !records.is_plain()
+            || records.bytes().len() > bytes_max(&records, true)
+            || one.partition != to.partition
+        {
+            return Err(ImportError::Invalid(
+                "delayed batches must be uncompressed, under 4 MiB (12 MiB with one record) and all for the same partition",
+            ));
+        }
+        let schedule = Schedule::At {
+            due_ms: one.due_ms,
+            now_ms,
+        };
+        let wait = Wait::new(to, known_at, one.keyed_among, one.publish_id, schedule);
+        push_wait(&mut builder, &wait, records.bytes());
+    }
+    if import.sequence.checked_add(builder.count()).is_none() {
+        return Err(ImportError::Invalid(
+            "the sequence field is too large: set it to the number of \
+            entries already sent for this backup and partition",
+        ));
+    }
+    // Derive the producer id here, so that a client cannot use the id of another topic's
+    // import.
+    let name = Sha256::digest(serde_json::to_vec(&(to, &import.backup)).expect("plain data"));
+    let id = uuid::Uuid::from_slice(&name[..16]).expect("sixteen bytes");
+    builder.producer(Producer {
+        id,
+        epoch: 0,
+        first_sequence: import.sequence,
+    });
+    builder
+        .build(0, LeaderEpoch(0), 0)
+        .map_err(|error| ImportError::Batch { index: 0, error })
+}

@@ -1,0 +1,45 @@
+//! Applies the settings of a request to a topic's configuration.
+
+use super::image::TopicConfig;
+use crate::limits::min_isr_default;
+use crate::wire::admin::TopicPatch;
+
+/// Returns the topic's configuration after the settings are applied, except for those that
+/// [`super::Extras`] carries. `before` is `None` for a new topic.
+pub(super) fn settled(
+    settings: &TopicPatch,
+    before: Option<&TopicConfig>,
+    default_replication_factor: u32,
+) -> TopicConfig {
+    let replication_factor = settings
+        .replication_factor
+        .or(before.map(|before| before.replication_factor))
+        .unwrap_or(default_replication_factor);
+
+    // A `min_isr` that has its default value follows the replication factor. Otherwise a topic
+    // reduced from three replicas to two would keep a `min_isr` of 2, and reject writes during
+    // every restart.
+    let customized = before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
+    let min_isr = settings
+        .min_isr
+        .or(customized.map(|before| before.min_isr))
+        .unwrap_or(min_isr_default(replication_factor));
+
+    let before = before
+        .cloned()
+        .unwrap_or_else(|| TopicConfig::with_copies(replication_factor, min_isr));
+    TopicConfig {
+        replication_factor,
+        min_isr,
+        retention_ms: settings.retention_ms.unwrap_or(before.retention_ms),
+        retention_bytes: settings.retention_bytes.unwrap_or(before.retention_bytes),
+        compact: settings.compact.unwrap_or(before.compact),
+        max_record_bytes: settings.max_record_bytes.unwrap_or(before.max_record_bytes),
+        compression: settings.compression.unwrap_or(before.compression),
+        unclean_election: settings.unclean_election.unwrap_or(before.unclean_election),
+        owner: settings.owner.clone().unwrap_or(before.owner),
+        partitioner: before.partitioner,
+        dedup_window_ms: before.dedup_window_ms,
+        kafka_settings: before.kafka_settings,
+    }
+}
