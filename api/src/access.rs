@@ -12,10 +12,6 @@ use std::sync::Arc;
 /// The suffix that is added to a topic's name to form the name of its dead-letter topic.
 pub const DEAD_LETTERS: &str = ".dead";
 
-/// The feature level from which the metadata can hold grants.
-pub const GRANTS_LEVEL: u16 = 4;
-/// The feature level from which grants can name OIDC users and groups, and allow `monitor`.
-pub const GRANT_SPECS_LEVEL: u16 = 8;
 /// The maximum number of entries in each list of a grant.
 pub const GRANT_ENTRIES_MAX: usize = 200;
 /// The maximum number of grants.
@@ -264,6 +260,12 @@ pub struct User {
 }
 
 impl User {
+    /// Returns the same user with other groups, whose names already include the issuer.
+    #[must_use]
+    pub fn with_groups(&self, groups: Vec<String>) -> Self {
+        Self { name: self.name.clone(), groups }
+    }
+
     /// Creates a user, prefixing its name and groups with the issuer's name.
     pub fn new<'a>(issuer: &str, name: &str, groups: impl IntoIterator<Item = &'a str>) -> Self {
         let groups = groups

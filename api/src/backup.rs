@@ -19,8 +19,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The feature level from which batches and consumer state can be imported.
-pub const BACKUP_LEVEL: u16 = 8;
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
 /// Response header of an export: the offset at which the next page starts.

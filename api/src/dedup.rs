@@ -14,8 +14,6 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The feature level from which brokers exchange receipts.
-pub const DEDUP_LEVEL: u16 = 8;
 
 /// The hash that identifies an idempotency key of one tenant in one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -267,6 +267,16 @@ pub enum Reader {
     Anonymous,
 }
 
+impl Reader {
+    /// Returns the group id if the reader is a group.
+    pub fn group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Group(group) => Some(group),
+            Self::Consumer(_) | Self::Anonymous => None,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

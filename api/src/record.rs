@@ -39,12 +39,12 @@ use crate::dedup::Receipts;
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
 pub use acks::Acks;
-pub use compression::{COMPRESSION_LEVEL, Compression, TOPIC_COMPRESSION_LEVEL};
+pub use compression::{Compression};
 pub use copy::KafkaForm;
 pub use json::check_json_text;
-pub use kafka::{KAFKA_LEVEL, KafkaBatchError, KafkaSizes, LARGE_KAFKA_LEVEL};
-pub use large::{LARGE_RECORD_LEVEL, check_record_size, raises_record_limit};
-pub use sparse::{COMPACTION_LEVEL, Keyed, Thinned};
+pub use kafka::{KafkaBatchError, KafkaSizes};
+pub use large::{check_record_size, raises_record_limit};
+pub use sparse::{Keyed, Thinned};
 use std::sync::Arc;
 
 /// The size of a batch header.

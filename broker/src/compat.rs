@@ -12,7 +12,7 @@ use pubsub_core::peer::{Applied, Change, Request, Start, TopicChange};
 use pubsub_core::wire::admin::TopicsCreated;
 use pubsub_core::wire::client::{METADATA_HEADER, Polled, TOPIC_ID_HEADER};
 use pubsub_core::wire::error::Problem;
-use pubsub_core::wire::link::{Kind, RequestHead, write_head};
+use pubsub_core::peer::link::{Kind, RequestHead, write_head};
 use pubsub_core::wire::moment::{Unit, time_meant};
 use serde_json::{Value, json};
 use std::fmt::Write;

@@ -41,8 +41,8 @@ use pubsub_core::wire::client::{
     BROKER_HEADER, CLUSTER_ID_HEADER, FORWARDED_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER,
     LOG_END_HEADER, METADATA_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
 };
-use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::link::{AnswerHead, RequestHead};
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::peer::link::{AnswerHead, RequestHead};
 use serve::leased::{lease_late, unleased_bytes};
 pub use serve::origin::Origins;
 use serve::requests::Requests;
@@ -134,7 +134,7 @@ async fn answer_broker(
             .await
             .unwrap_or_else(|never| match never {}),
         None => ServiceError::new(
-            ErrorCode::Internal,
+            ProblemCode::Internal,
             "another broker forwarded a malformed request",
         )
         .into_response(),

@@ -16,6 +16,7 @@ mod throttle;
 mod topics;
 mod transactions;
 
+use pubsub_core::feature::Feature;
 use crate::auth::{Denied, Via};
 use crate::net::connection::Connection;
 use crate::net::descriptors::{Admission, Port};
@@ -37,8 +38,8 @@ use pubsub_core::kafka::answers::Node;
 use pubsub_core::kafka::codec::{Malformed, Writer};
 use pubsub_core::kafka::{Api, Code, Head, HeadError, answers, requests};
 use pubsub_core::memory::PIECE_BYTES;
-use pubsub_core::record::{LARGE_KAFKA_LEVEL, Producer};
-use pubsub_core::wire::error::ExtendedCode;
+use pubsub_core::record::{Producer};
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -110,7 +111,7 @@ impl Kafka {
     ) -> anyhow::Result<()> {
         // Request this feature level now. Until all brokers can read Kafka batches, such batches
         // must be converted to Pubsub's format, and large ones are rejected.
-        self.service.reaches(LARGE_KAFKA_LEVEL);
+        self.service.reaches(Feature::LargeKafkaBatches);
 
         let mut admission = Admission::new(Port::Kafka);
         while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await
@@ -402,7 +403,7 @@ fn topic_code(error: &ServiceError) -> Code {
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
         // Clients do not retry this code, and they display its message.
-        _ if error.is(ExtendedCode::QuotaExceeded) => Code::PolicyViolation,
+        _ if error.is(ProblemCode::QuotaExceeded) => Code::PolicyViolation,
         _ => Code::NotLeaderOrFollower,
     }
 }

@@ -20,6 +20,7 @@ mod shutdown;
 pub mod store;
 mod tasks;
 
+use pubsub_core::feature::Feature;
 use anyhow::Context;
 use auth::{Access, AccessConfig, AccessMode};
 use clap::Parser;
@@ -323,7 +324,7 @@ fn spawn_background(
 ) {
     let broker = service.cluster_layer();
     if expires_groups {
-        broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
+        broker.reaches(Feature::GroupExpiry);
     }
     running.spawn("OIDC keys", |cancel| {
         service.access().clone().refresh_keys(cancel)

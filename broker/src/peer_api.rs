@@ -33,7 +33,7 @@ use pubsub_core::limits::{BODY_TIMEOUT_MS, LOAD_BYTES_MAX, MESSAGES_BYTES_MAX, P
 use pubsub_core::peer::notice::Envelope;
 use pubsub_core::repair::{Coverage, CoverageRequest};
 use pubsub_core::wire::discovery::DiscoveryMap;
-use pubsub_core::wire::internal::{MessageBundle, Misdirected, misdirected};
+use pubsub_core::peer::messages::{MessageBundle, Misdirected, misdirected};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;

@@ -38,7 +38,7 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::CURSOR_MAX;
 use pubsub_core::ids::{GroupId, TopicId};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -131,8 +131,8 @@ pub(crate) fn progress(quiet: bool, length: Option<u64>, template: &str) -> Prog
 /// Returns whether a request was rejected because some brokers are too old to export or import.
 pub(crate) fn is_unsupported(error: &CallError) -> bool {
     matches!(
-        error.code(),
-        Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)
+        error.problem_code(),
+        Some(ProblemCode::RouteNotFound | ProblemCode::Unsupported)
     )
 }
 
@@ -177,7 +177,7 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
     // newest backup, and so supersede the earlier ones that contain data.
     if manifest.topics.is_empty() && !manifest.omitted.is_empty() {
         return Err(Failure::refused(
-            ErrorCode::Forbidden,
+            ProblemCode::Forbidden,
             "your token is not allowed to read any topic",
         ));
     }
@@ -353,7 +353,7 @@ async fn plan(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> {
     manifest.selected.dedup();
     match admin.grant_specs().await {
         Ok(_) => manifest.with_grants = version == FORMAT_STORED && args.topics.is_empty(),
-        Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
+        Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
             leave_out_unreadable(client, &mut manifest, !args.topics.is_empty()).await?;
         }
         Err(error) if is_unsupported(&error) => {}
@@ -372,8 +372,8 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
                 found.work.into_iter().map(Into::into).collect(),
             ),
             // The group was deleted after it was listed.
-            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => continue,
-            Err(error) if error.code() == Some(ErrorCode::ValidationFailed) => {
+            Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => continue,
+            Err(error) if error.problem_code() == Some(ProblemCode::ValidationFailed) => {
                 omitted.push(format!(
                     "group {:?}: brokers before 0.3.0 do not accept this group's name in a URL",
                     group.group_id
@@ -409,10 +409,10 @@ async fn leave_out_unreadable(
 ) -> Result<(), Failure> {
     for topic in std::mem::take(&mut manifest.topics) {
         match Source::new(client, manifest.version, &topic, 0).end().await {
-            Err(error) if error.code() == Some(ErrorCode::Forbidden) && named => {
+            Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) && named => {
                 return Err(error.into());
             }
-            Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
+            Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
                 manifest.omitted.push(format!(
                     "topic {}: your token is not allowed to read it",
                     topic.name

@@ -2,7 +2,7 @@
 
 use crate::signals::say;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use std::process::ExitCode;
 
 /// The text at the end of every `--help`.
@@ -45,7 +45,7 @@ impl Failure {
     }
 
     /// A broker rejected the request.
-    pub(crate) fn refused(code: ErrorCode, text: impl Into<String>) -> Self {
+    pub(crate) fn refused(code: ProblemCode, text: impl Into<String>) -> Self {
         Self {
             code: 4,
             text: text.into(),
@@ -101,7 +101,7 @@ impl Failure {
 const QUOTA_HINT: &str = "`pubsub quota show` shows quotas and usage; an administrator can raise them with `pubsub quota set`";
 
 /// Returns a hint on what the user can do about an API error code.
-fn hint_for(code: ErrorCode) -> Option<&'static str> {
+fn hint_for(code: ProblemCode) -> Option<&'static str> {
     Some(match code.as_str() {
         "TOPIC_NOT_FOUND" => {
             "create the topic with `pubsub topic create NAME`, or list the topics with `pubsub topic list`"
@@ -155,13 +155,13 @@ impl From<CallError> for Failure {
         let text = error.to_string();
         match &error {
             CallError::Refused { problem, .. }
-                if problem.extended_code() == Some(ExtendedCode::QuotaExceeded) =>
+                if problem.code() == ProblemCode::QuotaExceeded =>
             {
-                Self::refused(problem.code, text).hint(QUOTA_HINT)
+                Self::refused(problem.code(), text).hint(QUOTA_HINT)
             }
-            CallError::Refused { problem, .. } => Self::refused(problem.code, text),
+            CallError::Refused { problem, .. } => Self::refused(problem.code(), text),
             CallError::Unavailable { last, .. }
-                if last.contains(ExtendedCode::RateLimited.as_str()) =>
+                if last.contains(ProblemCode::RateLimited.as_str()) =>
             {
                 Self {
                     code: 3,

@@ -14,7 +14,7 @@ use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
 use pubsub_core::wire::admin::{GroupAssignment, GroupList, GroupPartition, GroupStatus};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
@@ -188,7 +188,7 @@ async fn known<T>(admin: &Admin, answer: Result<T, CallError>) -> Result<T, Fail
         Ok(answer) => return Ok(answer),
         Err(error) => error,
     };
-    let unknown = error.code() == Some(ErrorCode::GroupNotFound);
+    let unknown = error.problem_code() == Some(ProblemCode::GroupNotFound);
     let failure = Failure::from(error);
     match admin.groups().await {
         Ok(groups) if unknown && !groups.groups.is_empty() => {

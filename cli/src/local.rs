@@ -10,10 +10,11 @@ use crate::signals::{say, stdin_closed, stop_signal};
 use clap::Args;
 use plan::{BROKERS_MAX, BusyPort, ChildPlan, KAFKA_OPTION, LocalPlan};
 use pubsub_client::Client;
+use pubsub_client::admin::Guard;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::transport::{Request, Transport, TransportConfig};
-use pubsub_core::wire::admin::CreateTopicRequest;
+use pubsub_core::wire::admin::TopicCreation;
 use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -443,13 +444,10 @@ impl Cluster {
         };
         let client = Client::with_config(&self.plan.broker_urls(), config);
         let client = client.map_err(|error| failed(error.to_string()))?;
-        let wanted = CreateTopicRequest {
-            name: topic.to_owned(),
-            ..CreateTopicRequest::default()
-        };
+        let wanted = TopicCreation::named(topic);
         client
             .admin()
-            .create_topic(&wanted)
+            .ensure_topic(&wanted, &Guard::default())
             .await
             .map(drop)
             .map_err(|error| failed(error.to_string()))

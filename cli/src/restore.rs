@@ -22,8 +22,8 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::limits::REPLICATION_FACTOR_MAX;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicOptions, TopicSettings};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
+use pubsub_core::wire::error::{ProblemCode};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -202,7 +202,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 fn is_over_quota(error: &CallError) -> bool {
     error
         .problem()
-        .is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::QuotaExceeded))
+        .is_some_and(|problem| problem.code() == ProblemCode::QuotaExceeded)
 }
 
 fn finished_manifest(dir: &Path) -> Result<Manifest, Failure> {
@@ -315,9 +315,9 @@ impl<'a> Restore<'a> {
                 // A quota error is not a failure yet, because the topic may already have all its
                 // records.
                 Err(error) if is_over_quota(&error) => Ok(false),
-                Err(error) => match error.code() {
-                    Some(ErrorCode::TopicNotFound | ErrorCode::UnexpectedEnd) => Ok(false),
-                    Some(ErrorCode::Forbidden) if is_plain => Ok(true),
+                Err(error) => match error.problem_code() {
+                    Some(ProblemCode::TopicNotFound | ProblemCode::UnexpectedEnd) => Ok(false),
+                    Some(ProblemCode::Forbidden) if is_plain => Ok(true),
                     _ => Err(Failure::from(error)),
                 },
             };
@@ -474,21 +474,16 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
             return Err(Failure::local(text)
                 .hint("restore into a cluster that does not have the backup's topics"));
         }
-        Err(error) if error.code() == Some(ErrorCode::TopicNotFound) => {}
+        Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    let request = CreateTopicRequest {
-        name: topic.name.clone(),
-        partitions: Some(topic.partitions),
-        replication_factor: Some(rf.unwrap_or(topic.config.replication_factor)),
-        // The saved `min_isr` may exceed the replication factor that `--rf` sets.
-        min_isr: rf.is_none().then_some(topic.config.min_isr),
-        ..CreateTopicRequest::default()
-    };
-    match admin.create_topic(&request).await {
+    // The saved `min_isr` may exceed the replication factor that `--rf` sets.
+    let min_isr = rf.is_none().then_some(topic.config.min_isr);
+    let request = TopicCreation::named(topic.name.clone()).with_partitions(Some(topic.partitions)).with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor))).with_min_isr(min_isr);
+    match admin.ensure_topic(&request, &Guard::default()).await {
         Ok(_) => Ok(false),
         Err(error) => {
-            let few = error.code() == Some(ErrorCode::TooFewBrokers);
+            let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
             let failure = Failure::from(error);
             Err(if few {
                 failure.hint("use --rf for fewer replicas")
@@ -501,15 +496,10 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
 
 /// Applies the settings that were omitted when the topic was created.
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
-    let change = TopicSettings {
-        replication_factor: None,
-        min_isr: None,
-        ..TopicSettings::like(&topic.config)
-    };
-    let options = TopicOptions::like(&topic.config);
-    if change != TopicSettings::default() || options != TopicOptions::default() {
+    let change = TopicPatch::like(&topic.config).with_replication_factor(None).with_min_isr(None);
+    if change != TopicPatch::default() {
         admin
-            .alter_topic_with_options(&topic.name, &change, &options, &Guard::default())
+            .patch_topic(&topic.name, &change, &Guard::default())
             .await?;
     }
     Ok(())

@@ -18,7 +18,7 @@ use pubsub_client::consumer::{ConsumeError, Consumer, ConsumerConfig, Start};
 use pubsub_client::transport::CallError;
 use pubsub_core::amount;
 use pubsub_core::limits::{POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use session::Session;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -228,7 +228,7 @@ fn failure_of(error: ConsumeError) -> Failure {
     match error {
         ConsumeError::Name(error) => Failure::usage(error.to_string()),
         ConsumeError::Call(error) => error.into(),
-        ConsumeError::Busy => Failure::refused(ErrorCode::GroupBusy, error.to_string()),
+        ConsumeError::Busy => Failure::refused(ProblemCode::GroupBusy, error.to_string()),
         ConsumeError::Fenced { .. } => Failure::local(error.to_string()),
         ConsumeError::TakenOver => Failure::local(
             "another consumer with this --consumer-id has taken over, so this one exits; to run both \

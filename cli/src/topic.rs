@@ -19,8 +19,8 @@ use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
-    CreateTopicRequest, PartitionDescription, TopicDescription, TopicList, TopicOptions,
-    TopicSettings,
+    TopicCreation, PartitionDescription, TopicDescription, TopicList,
+    TopicPatch,
 };
 use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
@@ -359,33 +359,19 @@ pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
 }
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
-    let settings = TopicSettings {
-        partitions: args.partitions,
-        replication_factor: args.rf,
-        min_isr: args.min_isr,
-        retention_ms: args
+    let settings = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(args
             .retention
             .map(|limit| limit.0)
-            .or(args.retention_ms.map(Some)),
-        retention_bytes: args.retention_bytes.map(Some),
-        compact: args.compact.then_some(true),
-        max_record_bytes: args.max_record_bytes.map(Some),
-        compression: args.compression.map(|how| how.0),
-        unclean_election: args.unclean_election.then_some(true),
-        owner: args.owner.map(Some),
-    };
+            .or(args.retention_ms.map(Some))).with_retention_bytes(args.retention_bytes.map(Some)).with_compact(args.compact.then_some(true)).with_max_record_bytes(args.max_record_bytes.map(Some)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election.then_some(true)).with_owner(args.owner.map(Some));
     let owner_id = args.owner_id.map(BrokerId);
-    let request = CreateTopicRequest {
-        owner_id,
-        ..CreateTopicRequest::new(checked(&args.name)?, settings)
-    };
+    let request = TopicCreation::new(checked(&args.name)?, settings).with_owner_id(owner_id);
     let guard = Guard {
         take_ownership: args.take_ownership,
         ..Guard::default()
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let created = admin
-        .create_topic_with_options(&request, &args.options.options(), &guard)
+        .ensure_topic(&request, &guard)
         .await?;
     args.output.print(&created, |created| {
         let done = if created.created {
@@ -405,22 +391,10 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
 }
 
 async fn alter(args: AlterArgs) -> Result<(), Failure> {
-    let change = TopicSettings {
-        partitions: args.partitions,
-        replication_factor: args.rf,
-        min_isr: args.min_isr,
-        retention_ms: args.retention.or(args.retention_ms).map(|limit| limit.0),
-        retention_bytes: args.retention_bytes.map(|limit| limit.0),
-        compact: args.compact,
-        max_record_bytes: args.max_record_bytes.map(|limit| limit.0),
-        compression: args.compression.map(|how| how.0),
-        unclean_election: args.unclean_election,
-        owner: args
+    let change = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(args.retention.or(args.retention_ms).map(|limit| limit.0)).with_retention_bytes(args.retention_bytes.map(|limit| limit.0)).with_compact(args.compact).with_max_record_bytes(args.max_record_bytes.map(|limit| limit.0)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election).with_owner(args
             .owner
-            .map(|owner| Some(owner).filter(|owner| !owner.is_null())),
-    };
-    let options = args.options.options();
-    if change == TopicSettings::default() && options == TopicOptions::default() {
+            .map(|owner| Some(owner).filter(|owner| !owner.is_null())));
+    if change == TopicPatch::default() {
         return Err(Failure::usage("no setting to change was specified")
             .hint("see `pubsub topic alter --help`"));
     }
@@ -431,7 +405,7 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
     };
     let altered = client
         .admin()
-        .alter_topic_with_options(&checked(&args.name)?, &change, &options, &guard)
+        .patch_topic(&checked(&args.name)?, &change, &guard)
         .await?;
     altered
         .warnings

@@ -2,18 +2,18 @@
 
 use crate::events::EventStream;
 use crate::transport::{CallError, Effect, Request, Transport, segment};
-use pubsub_core::access::{Grant, Grants};
-use pubsub_core::ids::{BrokerId, Offset};
-use pubsub_core::limits::{POLL_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
-use pubsub_core::wire::admin::{
-    AlterTopicRequest, BrokerDescription, BrokerList, ControllerDescription, CreateTopicRequest,
-    CreateTopicsRequest, EventList, FoundAnewRequest, GroupDeleted, GroupDetail, GroupList,
+use pubsub_api::access::{Grant, Grants};
+use pubsub_api::ids::{BrokerId, Offset};
+use pubsub_api::limits::{POLL_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
+use pubsub_api::wire::admin::{
+    TopicPatch, BrokerDescription, BrokerList, ControllerDescription, TopicCreation,
+    EventList, FoundAnewRequest, GroupDeleted, GroupList,
     GroupReset, GroupStatus, Metadata, ReassignRequest, ResetGroupRequest, TopicAltered,
-    TopicCreated, TopicDeleted, TopicDescription, TopicList, TopicOptions, TopicReplicas,
-    TopicsCreated, WithOptions,
+    TopicCreated, TopicDeleted, TopicDescription, TopicList, TopicReplicas,
+    TopicsCreated,
 };
-use pubsub_core::wire::client::{CommitRequest, Committed, FORWARDED_HEADER, Polled};
-use pubsub_core::wire::work::{GroupSettingsRequest, GroupWork, WorkSettings, WorkStatus};
+use pubsub_api::wire::client::{CommitRequest, Committed, FORWARDED_HEADER, Polled};
+use pubsub_api::wire::work::{WorkSettings, WorkStatus};
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    fn on(&self, request: Request) -> Request {
+    pub(crate) fn on(&self, request: Request) -> Request {
         request
             .query_opt("owner_uid", self.owner_uid.as_deref())
             .query_opt("take_ownership", self.take_ownership.then_some(true))
@@ -74,49 +74,42 @@ impl Admin {
         )
     }
 
-    /// Creates a topic. Also succeeds if the topic already exists with the same settings (see
-    /// [`TopicCreated::created`]).
-    ///
-    /// # Errors
-    /// `TOPIC_EXISTS` if the topic exists with different settings; otherwise see [`CallError`].
-    pub async fn create_topic(
-        &self,
-        request: &CreateTopicRequest,
-    ) -> Result<TopicCreated, CallError> {
-        self.create_topic_as(request, &Guard::default()).await
-    }
-
-    /// Like [`Admin::create_topic`], but checks the owner of an existing topic. Without
+    /// Creates a topic, or confirms that it exists with these settings. Without
     /// [`Guard::take_ownership`], the owner in the request applies only to a new topic.
     ///
     /// # Errors
     /// `TOPIC_OWNED` if the topic has a different owner, `TOPIC_EXISTS` if it has different
     /// settings; otherwise see [`CallError`].
-    pub async fn create_topic_as(
-        &self,
-        request: &CreateTopicRequest,
-        guard: &Guard,
-    ) -> Result<TopicCreated, CallError> {
-        self.create_topic_with_options(request, &TopicOptions::default(), guard)
-            .await
+    pub async fn ensure_topic(&self, topic: &TopicCreation, guard: &Guard) -> Result<TopicCreated, CallError> {
+        let request = self
+            .change(Method::POST, "/admin/topics")
+            .json(topic)
+            .query_opt("take_ownership", guard.take_ownership.then_some(true));
+        self.transport.json(request).await
     }
 
-    /// Like [`Admin::create_topic_as`], with a partitioner or Kafka settings.
+    /// Like [`Admin::ensure_topic`], for up to 1,000 topics. Each has its own result in the
+    /// response.
     ///
     /// # Errors
-    /// See [`Admin::create_topic_as`].
-    pub async fn create_topic_with_options(
-        &self,
-        request: &CreateTopicRequest,
-        options: &TopicOptions,
-        guard: &Guard,
-    ) -> Result<TopicCreated, CallError> {
-        let call = self
-            .change(Method::POST, "/admin/topics")
-            .json(&WithOptions::new(request, options.clone()));
-        self.transport
-            .json(call.query_opt("take_ownership", guard.take_ownership.then_some(true)))
-            .await
+    /// See [`CallError`].
+    pub async fn ensure_topics(&self, topics: &[TopicCreation], guard: &Guard) -> Result<TopicsCreated, CallError> {
+        let request = self
+            .change(Method::POST, "/admin/topics:batch")
+            .json(&json!({ "topics": topics }))
+            .query_opt("take_ownership", guard.take_ownership.then_some(true));
+        self.transport.json(request).await
+    }
+
+    /// Changes the settings of a topic, or adds partitions. The response includes the broker's
+    /// warnings.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`; `TOPIC_OWNED` if the guard names another owner; otherwise see
+    /// [`CallError`].
+    pub async fn patch_topic(&self, name: &str, patch: &TopicPatch, guard: &Guard) -> Result<TopicAltered, CallError> {
+        let request = self.change(Method::PATCH, format!("/admin/topics/{}", segment(name)));
+        self.transport.json(guard.on(request.json(patch))).await
     }
 
     /// Returns all grants by name, omitting the parts that only [`Admin::grant_specs`] can express.
@@ -166,41 +159,6 @@ impl Admin {
             .map(drop)
     }
 
-    /// Creates several topics in one commit. Each is handled as in [`Admin::create_topic_as`].
-    ///
-    /// # Errors
-    /// Returns a [`CallError`] if the request as a whole fails. The result for each topic is in the
-    /// response.
-    pub async fn create_topics(
-        &self,
-        request: &CreateTopicsRequest,
-        guard: &Guard,
-    ) -> Result<TopicsCreated, CallError> {
-        let topics = request
-            .topics
-            .iter()
-            .map(|topic| WithOptions::new(topic.clone(), TopicOptions::default()));
-        self.create_topics_with_options(&topics.collect::<Vec<_>>(), guard)
-            .await
-    }
-
-    /// Like [`Admin::create_topics`], with partitioners or Kafka settings.
-    ///
-    /// # Errors
-    /// See [`Admin::create_topics`].
-    pub async fn create_topics_with_options(
-        &self,
-        topics: &[WithOptions<CreateTopicRequest>],
-        guard: &Guard,
-    ) -> Result<TopicsCreated, CallError> {
-        let call = self
-            .change(Method::POST, "/admin/topics:batch")
-            .json(&json!({ "topics": topics }));
-        self.transport
-            .json(call.query_opt("take_ownership", guard.take_ownership.then_some(true)))
-            .await
-    }
-
     /// Returns all topics, sorted by name. Internal topics are included only if `internal` is set.
     ///
     /// # Errors
@@ -217,66 +175,6 @@ impl Admin {
     pub async fn topic(&self, name: &str) -> Result<TopicDescription, CallError> {
         self.transport
             .json(Request::get(format!("/admin/topics/{}", segment(name))))
-            .await
-    }
-
-    /// Changes a topic's settings.
-    ///
-    /// # Errors
-    /// See [`CallError`].
-    pub async fn alter_topic(
-        &self,
-        name: &str,
-        change: &AlterTopicRequest,
-    ) -> Result<TopicDescription, CallError> {
-        self.alter_topic_as(name, change, &Guard::default()).await
-    }
-
-    /// Like [`Admin::alter_topic`], but checks the topic's owner.
-    ///
-    /// # Errors
-    /// `TOPIC_OWNED` if the topic has a different owner; otherwise see [`CallError`].
-    pub async fn alter_topic_as(
-        &self,
-        name: &str,
-        change: &AlterTopicRequest,
-        guard: &Guard,
-    ) -> Result<TopicDescription, CallError> {
-        Ok(self
-            .alter_topic_with_warnings(name, change, guard)
-            .await?
-            .topic)
-    }
-
-    /// Like [`Admin::alter_topic_as`], but also returns the brokers' warnings about the change.
-    ///
-    /// # Errors
-    /// See [`Admin::alter_topic_as`].
-    pub async fn alter_topic_with_warnings(
-        &self,
-        name: &str,
-        change: &AlterTopicRequest,
-        guard: &Guard,
-    ) -> Result<TopicAltered, CallError> {
-        self.alter_topic_with_options(name, change, &TopicOptions::default(), guard)
-            .await
-    }
-
-    /// Like [`Admin::alter_topic_with_warnings`], but also changes the partitioner or Kafka
-    /// settings.
-    ///
-    /// # Errors
-    /// See [`Admin::alter_topic_as`].
-    pub async fn alter_topic_with_options(
-        &self,
-        name: &str,
-        change: &AlterTopicRequest,
-        options: &TopicOptions,
-        guard: &Guard,
-    ) -> Result<TopicAltered, CallError> {
-        let call = self.change(Method::PATCH, format!("/admin/topics/{}", segment(name)));
-        self.transport
-            .json(guard.on(call.json(&WithOptions::new(change, options.clone()))))
             .await
     }
 
@@ -380,7 +278,7 @@ impl Admin {
     }
 
     /// Starts draining a broker. The drain is complete once the broker's state is
-    /// [`BrokerStanding::Drained`](pubsub_core::wire::admin::BrokerStanding).
+    /// [`BrokerStanding::Drained`](pubsub_api::wire::admin::BrokerStanding).
     ///
     /// # Errors
     /// `CONFLICT` if a topic's replicas would not fit on the other brokers; otherwise see
@@ -480,16 +378,6 @@ impl Admin {
         self.transport.json(Request::get("/groups")).await
     }
 
-    /// Returns a group's members, committed offsets and lag.
-    ///
-    /// # Errors
-    /// See [`CallError`].
-    pub async fn group(&self, id: &str) -> Result<GroupDetail, CallError> {
-        self.transport
-            .json(Request::get(format!("/groups/{}", segment(id))))
-            .await
-    }
-
     /// Like [`Admin::group`], with all settings and counts of the group's work queues.
     ///
     /// # Errors
@@ -522,21 +410,6 @@ impl Admin {
     pub async fn delete_group(&self, id: &str) -> Result<GroupDeleted, CallError> {
         let request = Request::new(Method::DELETE, format!("/groups/{}", segment(id)));
         self.transport.json(request.effect(Effect::Once)).await
-    }
-
-    /// Changes a group's work queue settings for a topic. The group does not have to exist yet.
-    ///
-    /// # Errors
-    /// See [`CallError`].
-    pub async fn set_group(
-        &self,
-        id: &str,
-        settings: &GroupSettingsRequest,
-    ) -> Result<GroupWork, CallError> {
-        let path = format!("/groups/{}", segment(id));
-        self.transport
-            .json(Request::new(Method::PATCH, path).json(settings))
-            .await
     }
 
     /// Resets the offsets of an inactive group.

@@ -3,12 +3,12 @@
 
 use crate::transport::{CallError, Request, Transport, segment};
 use bytes::Bytes;
-use pubsub_core::backup::{
+use pubsub_api::backup::{
     DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
 };
-use pubsub_core::ids::Offset;
-use pubsub_core::record::Batch;
-use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
+use pubsub_api::ids::Offset;
+use pubsub_api::record::Batch;
+use pubsub_api::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
 use reqwest::Method;
 use std::ops::Range;
 use std::time::Duration;

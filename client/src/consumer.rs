@@ -23,9 +23,9 @@ use futures::future::join_all;
 use heartbeat::Heartbeat;
 use in_flight::{Done, InFlight};
 use places::{Beginning, Places};
-use pubsub_core::ids::Offset;
-use pubsub_core::wire::client::{Committed, Polled, Subscribed, SubscribedPartition, Unsubscribed};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::ids::Offset;
+use pubsub_api::wire::client::{Committed, Polled, Subscribed, SubscribedPartition, Unsubscribed};
+use pubsub_api::wire::error::ProblemCode;
 use reader::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -296,7 +296,7 @@ impl Consumer {
                 // The partition has not reached the start offset yet, and an offset beyond the end
                 // cannot be committed.
                 Err(ConsumeError::Call(error))
-                    if error.code() == Some(ErrorCode::OffsetOutOfRange) =>
+                    if error.problem_code() == Some(ProblemCode::OffsetOutOfRange) =>
                 {
                     self.places.forget_start(partition);
                 }
@@ -322,7 +322,7 @@ impl Consumer {
                 Ok(())
             }
             Err(error) => {
-                let fenced = error.code() == Some(ErrorCode::MemberFenced);
+                let fenced = error.problem_code() == Some(ProblemCode::MemberFenced);
                 Err(match self.failure(error) {
                     ConsumeError::Call(_) if fenced => {
                         self.places.fenced(partition);
@@ -389,7 +389,7 @@ impl Consumer {
                 Err(error) => error,
             };
             let fenced =
-                self.reader.member_epoch.is_some() && error.code() == Some(ErrorCode::MemberFenced);
+                self.reader.member_epoch.is_some() && error.problem_code() == Some(ProblemCode::MemberFenced);
             match self.failure(error) {
                 ConsumeError::Call(_) if fenced => self.forget_membership(),
                 error => return Err(error),
@@ -564,18 +564,18 @@ impl Consumer {
         let CallError::Refused { broker, problem } = &error else {
             return Err(error.into());
         };
-        match problem.code {
+        match problem.code() {
             _ if problem.taken_over == Some(true) => Err(self.failure(error)),
-            ErrorCode::MemberFenced | ErrorCode::GroupBusy if self.config.group.is_some() => {
+            ProblemCode::MemberFenced | ProblemCode::GroupBusy if self.config.group.is_some() => {
                 self.forget_membership();
                 // Pause before rejoining, because a new coordinator that is still starting up may
                 // alternately fence and admit the member.
                 tokio::time::sleep(self.transport.config().retry.first).await;
                 self.join(false).await
             }
-            ErrorCode::TopicNotFound
-            | ErrorCode::PartitionNotFound
-            | ErrorCode::OffsetOutOfRange => {
+            ProblemCode::TopicNotFound
+            | ProblemCode::PartitionNotFound
+            | ProblemCode::OffsetOutOfRange => {
                 self.refusals += 1;
                 if self.refusals >= REFUSALS_MIN.max(self.transport.brokers().len()) {
                     self.refusals = 0;

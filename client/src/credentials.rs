@@ -2,7 +2,7 @@
 
 use crate::peer_auth::PeerSecret;
 use crate::ticket;
-use pubsub_core::access::Subject;
+use pubsub_api::access::Subject;
 use reqwest::header::HeaderValue;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,7 +3,7 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Effect, Request, segment};
-use pubsub_core::wire::delayed::{DelayedCancelled, DelayedList};
+use pubsub_api::wire::delayed::{DelayedCancelled, DelayedList};
 use reqwest::Method;
 use std::time::Duration;
 

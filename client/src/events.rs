@@ -5,7 +5,7 @@
 //! which is reported as [`Observed::Reset`].
 
 use crate::transport::{CallError, Request, Transport};
-use pubsub_core::wire::admin::ClusterEvent;
+use pubsub_api::wire::admin::ClusterEvent;
 use reqwest::header::HeaderValue;
 use std::time::Duration;
 use tokio::time::Instant;

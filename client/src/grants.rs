@@ -2,8 +2,8 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
-use pubsub_core::access::accounts::AccountKeys;
-use pubsub_core::access::{GrantSpec, GrantSpecs};
+use pubsub_api::access::accounts::AccountKeys;
+use pubsub_api::access::{GrantSpec, GrantSpecs};
 use reqwest::Method;
 
 impl Admin {

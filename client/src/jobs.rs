@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
-use pubsub_core::wire::work::{JobList, JobState, LagTotal, Retried, RetryRequest};
+use pubsub_api::wire::work::{JobList, JobState, LagTotal, Retried, RetryRequest};
 use reqwest::Method;
 
 impl Admin {

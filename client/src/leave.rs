@@ -3,7 +3,7 @@
 use crate::peer_auth::{PEER_AUTH_HEADER, PeerSecret, UNSIGNED};
 use crate::transport::{CallError, ConnectError, Request, Transport, TransportConfig};
 use bytes::Bytes;
-use pubsub_core::control::leave::{Advice, LeaveRequest};
+use pubsub_api::leave::{Advice, LeaveRequest};
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::time::Duration;

@@ -32,6 +32,7 @@ pub mod brokers;
 pub mod consumer;
 pub mod credentials;
 mod delayed;
+mod deprecated;
 pub mod events;
 mod grants;
 mod jobs;
@@ -54,7 +55,7 @@ mod transactions;
 pub mod transport;
 pub mod work;
 
-pub use pubsub_core::{ids, wire};
+pub use pubsub_api::{ids, wire};
 pub use serde_json::{self, Value, json};
 
 use admin::Admin;
@@ -62,7 +63,7 @@ use brokers::InvalidBroker;
 use consumer::{ConsumeError, Consumer, ConsumerConfig};
 use log::PartitionLog;
 use producer::{BatchProducer, Producer, ProducerConfig};
-use pubsub_core::ids::InvalidName;
+use pubsub_api::ids::InvalidName;
 use transport::{ConnectError, Transport, TransportConfig};
 use work::{Failed, TakenRecord, WorkConfig, WorkError, Worker};
 

@@ -2,14 +2,14 @@
 //! that copy topics.
 
 use crate::transport::{CallError, Request, Transport, segment};
-use pubsub_core::ids::Offset;
-use pubsub_core::limits::POLL_RECORDS_MAX;
-use pubsub_core::record::{Batch, HEADER_BYTES};
-use pubsub_core::wire::client::{
+use pubsub_api::ids::Offset;
+use pubsub_api::limits::POLL_RECORDS_MAX;
+use pubsub_api::record::{Batch, HEADER_BYTES};
+use pubsub_api::wire::client::{
     BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LARGE_BATCH_MEDIA_TYPE,
     LOG_END_HEADER, PublishedBatch,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::wire::error::ProblemCode;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::time::Duration;
@@ -69,7 +69,7 @@ impl PartitionLog {
         let mut answer = self.transport.send(request.clone()).await;
         if answer
             .as_ref()
-            .is_err_and(|error| error.code() == Some(ErrorCode::CorruptRecord))
+            .is_err_and(|error| error.problem_code() == Some(ProblemCode::CorruptRecord))
         {
             for broker in self.transport.brokers() {
                 let Ok(only) = self.transport.only(&broker) else {

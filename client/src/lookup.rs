@@ -4,9 +4,9 @@ use crate::Client;
 use crate::transport::{CallError, Request, segment};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use pubsub_core::lookup::check_key;
-use pubsub_core::wire::client::ReadRecord;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode, Problem};
+use pubsub_api::lookup::check_key;
+use pubsub_api::wire::client::ReadRecord;
+use pubsub_api::wire::error::{Problem, ProblemCode};
 
 impl Client {
     /// Returns the newest committed record that has the given key in a compacted topic. Returns
@@ -27,7 +27,7 @@ impl Client {
         // could report the error.
         check_key(key.as_ref()).map_err(|detail| CallError::Refused {
             broker: String::new(),
-            problem: Box::new(Problem::new(ErrorCode::ValidationFailed, detail)),
+            problem: Box::new(Problem::of(ProblemCode::ValidationFailed, detail)),
         })?;
         let path = format!(
             "/topics/{}/keys/{}",
@@ -41,8 +41,7 @@ impl Client {
         {
             Ok(record) => Ok(Some(record)),
             Err(error)
-                if error.problem().and_then(Problem::extended_code)
-                    == Some(ExtendedCode::KeyNotFound) =>
+                if error.problem_code() == Some(ProblemCode::KeyNotFound) =>
             {
                 Ok(None)
             }

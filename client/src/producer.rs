@@ -18,14 +18,14 @@ use crate::record::{Bodies, NewRecord, RecordError};
 use crate::spans::Span;
 use crate::transport::{Answer, CallError, Effect, Request, Transport, segment};
 use lanes::Lanes;
-use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
-use pubsub_core::partition::Acks;
-use pubsub_core::wire::admin::Partitioner;
-use pubsub_core::wire::client::{
+use pubsub_api::limits::{LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
+use pubsub_api::record::Acks;
+use pubsub_api::wire::admin::Partitioner;
+use pubsub_api::wire::client::{
     Delayed, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published,
     PublishedMany,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::wire::error::ProblemCode;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::collections::BTreeMap;
@@ -151,7 +151,7 @@ impl PublishError {
                 .problem()
                 .map_or("Unavailable", |problem| problem.code_name()),
             Self::Unknown(_) => "OutcomeUnknown",
-            Self::TooLarge { .. } => ErrorCode::RecordTooLarge.as_str(),
+            Self::TooLarge { .. } => ProblemCode::RecordTooLarge.as_str(),
             Self::Closed => "Closed",
         };
         span.fail(error_type, self);
@@ -468,16 +468,16 @@ impl Producer {
                 Ok(answer)
             }
             Err(error) => {
-                let code = error.code();
+                let code = error.problem_code();
                 // These errors may mean that the cached partition count or partitioner is stale, so
                 // clear the cache. If the topic's partitioner was changed, the broker reports an
                 // invalid partition.
                 if matches!(
                     code,
                     Some(
-                        ErrorCode::PartitionNotFound
-                            | ErrorCode::TopicNotFound
-                            | ErrorCode::ValidationFailed
+                        ProblemCode::PartitionNotFound
+                            | ProblemCode::TopicNotFound
+                            | ProblemCode::ValidationFailed
                     )
                 ) {
                     lanes.learn(None);
@@ -490,7 +490,7 @@ impl Producer {
                 // next records could be mistaken for duplicates.
                 let is_usable = !matches!(
                     code,
-                    Some(ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence)
+                    Some(ProblemCode::OutOfOrder | ProblemCode::DuplicateSequence)
                 );
                 if matches!(error, PublishError::No(_)) && is_usable {
                     lane.refused();

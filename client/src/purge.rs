@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Effect, segment};
-use pubsub_core::wire::purge::{PurgeRequest, Purged};
+use pubsub_api::wire::purge::{PurgeRequest, Purged};
 use reqwest::Method;
 
 impl Admin {

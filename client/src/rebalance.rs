@@ -2,9 +2,9 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
-use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::admin::TopicDescription;
-use pubsub_core::wire::rebalance::{BrokerForgotten, RebalancePlan};
+use pubsub_api::ids::BrokerId;
+use pubsub_api::wire::admin::TopicDescription;
+use pubsub_api::wire::rebalance::{BrokerForgotten, RebalancePlan};
 use reqwest::Method;
 
 const PATH: &str = "/admin/rebalance";

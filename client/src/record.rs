@@ -3,9 +3,9 @@
 use crate::trace::TraceContext;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use pubsub_core::limits::RECORD_BYTES_MAX;
-pub use pubsub_core::record::KafkaForm;
-use pubsub_core::wire::client::{Encoding, PublishRecord};
+use pubsub_api::limits::RECORD_BYTES_MAX;
+pub use pubsub_api::record::KafkaForm;
+use pubsub_api::wire::client::{Encoding, PublishRecord};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;

@@ -2,8 +2,8 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
-use pubsub_core::limits::REDRIVE_STEP_LETTERS;
-use pubsub_core::wire::redrive::{DeadLetterId, DeadLetterPage, RedriveRequest, Redriven};
+use pubsub_api::limits::REDRIVE_STEP_LETTERS;
+use pubsub_api::wire::redrive::{DeadLetterId, DeadLetterPage, RedriveRequest, Redriven};
 use reqwest::Method;
 
 /// Selects a page of a queue's dead letters. The default is the first 100 that have not been

@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
-use pubsub_core::wire::tenants::{Tenant, TenantDescription};
+use pubsub_api::wire::tenants::{Tenant, TenantDescription};
 use reqwest::Method;
 use serde_json::Value;
 

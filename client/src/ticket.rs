@@ -4,8 +4,8 @@
 use crate::peer_auth::PeerSecret;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use pubsub_core::access::accounts::AccountToken;
-use pubsub_core::access::{Identity, Subject};
+use pubsub_api::access::accounts::AccountToken;
+use pubsub_api::access::{Identity, Subject};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

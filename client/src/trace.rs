@@ -4,10 +4,10 @@
 //! context. Without that feature, use [`TraceContext`] and
 //! [`crate::record::NewRecord::trace_context`] to integrate any other tracing library.
 
-use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
-use pubsub_core::limits::TRACE_HEADER_BYTES_MAX;
-use pubsub_core::trace::is_traceparent;
-use pubsub_core::wire::client::ReadRecord;
+use pubsub_api::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
+use pubsub_api::limits::TRACE_HEADER_BYTES_MAX;
+use pubsub_api::trace::is_traceparent;
+use pubsub_api::wire::client::ReadRecord;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Effect, Request, segment};
-use pubsub_core::wire::transactions::{
+use pubsub_api::wire::transactions::{
     AbortHangingRequest, HangingTransaction, TransactionDetail, TransactionList,
 };
 use reqwest::Method;

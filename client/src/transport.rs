@@ -31,7 +31,7 @@ use bytes::Bytes;
 use cluster::Cluster;
 use connections::{Connections, lost};
 use notice::{Progress, Told};
-use pubsub_core::wire::error::{Detail, ErrorCode, Problem};
+use pubsub_api::wire::error::{Detail, ProblemCode, Problem};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -176,8 +176,8 @@ impl CallError {
     }
 
     /// Returns the error code if a broker rejected the request.
-    pub fn code(&self) -> Option<ErrorCode> {
-        self.problem().map(|problem| problem.code)
+    pub fn problem_code(&self) -> Option<ProblemCode> {
+        self.problem().map(Problem::code)
     }
 }
 
@@ -531,7 +531,7 @@ impl Transport {
 
     /// Classifies an error response, and follows its leader hint.
     fn rejected(&self, broker: &str, status: StatusCode, mut problem: Problem) -> Failure {
-        if problem.code == ErrorCode::NotLeader
+        if problem.code() == ProblemCode::NotLeader
             && let Some(leader) = problem
                 .leader_api_base
                 .as_deref()
@@ -540,7 +540,7 @@ impl Transport {
             self.learn([&leader]);
             self.prefer(&leader);
         }
-        if problem.code == ErrorCode::Unauthenticated
+        if problem.code() == ProblemCode::Unauthenticated
             && let Some(reason) = self.config.credentials.withheld_from(broker)
         {
             problem.detail = Detail::Text(format!("{}; {reason}", problem.detail));

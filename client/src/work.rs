@@ -24,11 +24,11 @@ mod run;
 
 pub use config::WorkConfig;
 pub use failed::Failed;
-pub use pubsub_core::wire::work::{Acked, Taken, TakenRecord};
+pub use pubsub_api::wire::work::{Acked, Taken, TakenRecord};
 
 use crate::transport::{Answer, CallError, Request, Transport};
-use pubsub_core::ids::{ConsumerId, GroupId, InvalidName};
-use pubsub_core::wire::work::{AckRequest, TakeRequest};
+use pubsub_api::ids::{ConsumerId, GroupId, InvalidName};
+use pubsub_api::wire::work::{AckRequest, TakeRequest};
 use reqwest::Method;
 use run::Run;
 use std::time::Duration;

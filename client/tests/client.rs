@@ -13,12 +13,12 @@ use pubsub_client::producer::{ProducerConfig, PublishError};
 use pubsub_client::record::NewRecord;
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::{CallError, Effect, Request, TransportConfig};
-use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::admin::{
-    AlterTopicRequest, CreateTopicRequest, CreateTopicsRequest, ReassignRequest,
+use pubsub_api::ids::BrokerId;
+use pubsub_api::wire::admin::{
+    TopicPatch, TopicCreation, ReassignRequest,
 };
-use pubsub_core::wire::client::partition_of_key;
-use pubsub_core::wire::error::{ErrorCode, Problem};
+use pubsub_api::wire::client::partition_of_key;
+use pubsub_api::wire::error::{ProblemCode, Problem};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -122,7 +122,7 @@ async fn a_broker_that_is_not_there_is_passed_over_and_not_asked_first_again() {
 #[tokio::test]
 async fn a_broker_that_cannot_serve_now_is_passed_over() {
     let (refusing, refusals) =
-        counted(|| problem(Problem::new(ErrorCode::NotEnoughReplicas, "later")));
+        counted(|| problem(Problem::of(ProblemCode::NotEnoughReplicas, "later")));
     let (router, _) = counted(|| Json(json!({})).into_response());
     let (first, second) = (serve(refusing).await, serve(router).await);
     let answer = client(&[&first, &second])
@@ -152,14 +152,14 @@ async fn without_any_broker_the_failure_is_definite_and_comes_at_the_deadline() 
 
 #[tokio::test]
 async fn a_refusal_is_not_repeated() {
-    let (router, count) = counted(|| problem(Problem::new(ErrorCode::TopicNotFound, "no topic x")));
+    let (router, count) = counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "no topic x")));
     let url = serve(router).await;
     let error = client(&[&url])
         .transport()
         .send(Request::get("/x"))
         .await
         .unwrap_err();
-    assert_eq!(error.problem().unwrap().code, ErrorCode::TopicNotFound);
+    assert_eq!(error.problem().unwrap().code(), ProblemCode::TopicNotFound);
     assert_eq!(count.load(Ordering::SeqCst), 1);
 }
 
@@ -201,7 +201,7 @@ async fn a_503_that_no_broker_wrote_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn a_read_that_is_refused_after_a_lost_answer_is_refused() {
-    let (router, _) = counted(|| problem(Problem::new(ErrorCode::TopicNotFound, "")));
+    let (router, _) = counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "")));
     let (first, second) = (hangs_up(Arc::default()).await, serve(router).await);
     let error = client(&[&first, &second])
         .transport()
@@ -209,8 +209,8 @@ async fn a_read_that_is_refused_after_a_lost_answer_is_refused() {
         .await
         .unwrap_err();
     assert_eq!(
-        error.problem().map(|problem| problem.code),
-        Some(ErrorCode::TopicNotFound),
+        error.problem().map(|problem| problem.code()),
+        Some(ProblemCode::TopicNotFound),
         "{error}"
     );
 }
@@ -220,7 +220,7 @@ async fn a_broker_that_says_perhaps_is_believed() {
     let (router, count) = counted(|| {
         problem(Problem {
             ambiguous: Some(true),
-            ..Problem::new(ErrorCode::CommitTimeout, "not in time")
+            ..Problem::of(ProblemCode::CommitTimeout, "not in time")
         })
     });
     let url = serve(router).await;
@@ -241,9 +241,9 @@ async fn a_refusal_after_an_unknown_try_is_no_definite_no() {
     let (router, _) = counted(move || match answers.fetch_add(1, Ordering::SeqCst) {
         0 => problem(Problem {
             ambiguous: Some(true),
-            ..Problem::new(ErrorCode::CommitTimeout, "")
+            ..Problem::of(ProblemCode::CommitTimeout, "")
         }),
-        _ => problem(Problem::new(ErrorCode::RecordTooLarge, "")),
+        _ => problem(Problem::of(ProblemCode::RecordTooLarge, "")),
     });
     let url = serve(router).await;
     let request = change().effect(Effect::Repeatable);
@@ -262,7 +262,7 @@ async fn one_request_has_one_id_in_all_of_its_tries() {
         let first = ids.len() == 1;
         async move {
             if first {
-                problem(Problem::new(ErrorCode::Unavailable, ""))
+                problem(Problem::of(ProblemCode::Unavailable, ""))
             } else {
                 Json(json!({})).into_response()
             }
@@ -369,7 +369,7 @@ async fn batches_keep_the_order_and_answer_for_every_record() {
 
 #[tokio::test]
 async fn after_a_failed_batch_no_later_record_overtakes_it() {
-    let (router, count) = counted(|| problem(Problem::new(ErrorCode::TopicNotFound, "")));
+    let (router, count) = counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "")));
     let url = serve(router).await;
     let config = ProducerConfig {
         batch_records_max: 1,
@@ -438,11 +438,11 @@ async fn an_idempotent_producer_sends_what_is_unknown_again_under_the_same_seque
     let seen = Seen::default();
     let perhaps = || Problem {
         ambiguous: Some(true),
-        ..Problem::new(ErrorCode::CommitTimeout, "")
+        ..Problem::of(ProblemCode::CommitTimeout, "")
     };
     let url = serve(sequenced(&seen, move |number| match number {
         2 => Some(perhaps()),
-        3 => Some(Problem::new(ErrorCode::OutOfOrder, "a replaced leader")),
+        3 => Some(Problem::of(ProblemCode::OutOfOrder, "a replaced leader")),
         _ => None,
     }))
     .await;
@@ -471,7 +471,7 @@ async fn an_idempotent_producer_that_gives_up_begins_anew_with_a_higher_epoch() 
     let seen = Seen::default();
     let perhaps = || Problem {
         ambiguous: Some(true),
-        ..Problem::new(ErrorCode::CommitTimeout, "")
+        ..Problem::of(ProblemCode::CommitTimeout, "")
     };
     let answered = Arc::new(AtomicUsize::new(0));
     let healthy = Arc::clone(&answered);
@@ -507,7 +507,7 @@ async fn a_gap_that_every_broker_finds_in_the_sequence_is_closed_by_a_higher_epo
     let healthy = Arc::new(AtomicUsize::new(0));
     let state = Arc::clone(&healthy);
     let gap = move |_| {
-        (state.load(Ordering::SeqCst) == 0).then(|| Problem::new(ErrorCode::OutOfOrder, ""))
+        (state.load(Ordering::SeqCst) == 0).then(|| Problem::of(ProblemCode::OutOfOrder, ""))
     };
     let (dead, url) = (nobody().await, serve(sequenced(&seen, gap)).await);
     let config = ProducerConfig {
@@ -535,7 +535,7 @@ async fn a_gap_that_every_broker_finds_in_the_sequence_is_closed_by_a_higher_epo
 #[tokio::test]
 async fn a_sequence_that_the_log_already_holds_is_not_used_for_other_records() {
     let seen = Seen::default();
-    let held = |nth| (nth == 1).then(|| Problem::new(ErrorCode::DuplicateSequence, ""));
+    let held = |nth| (nth == 1).then(|| Problem::of(ProblemCode::DuplicateSequence, ""));
     let url = serve(sequenced(&seen, held)).await;
     let config = ProducerConfig {
         partition: Some(2),
@@ -559,7 +559,7 @@ async fn a_key_goes_where_it_belongs_soon_after_partitions_were_added() {
     let count = Arc::clone(&partitions);
     let describe = move || {
         let answer = match count.load(Ordering::SeqCst) {
-            0 => problem(Problem::new(ErrorCode::Unavailable, "")),
+            0 => problem(Problem::of(ProblemCode::Unavailable, "")),
             count => Json(json!({"topic": "t", "partition_count": count})).into_response(),
         };
         async move { answer }
@@ -604,7 +604,7 @@ async fn records_that_wait_for_the_number_of_partitions_fail_together() {
     let describe = async move || {
         counter.fetch_add(1, Ordering::SeqCst);
         gate.acquire().await.unwrap().forget();
-        problem(Problem::new(ErrorCode::TopicNotFound, "gone"))
+        problem(Problem::of(ProblemCode::TopicNotFound, "gone"))
     };
     let url = serve(Router::new().route("/admin/topics/t", get(describe))).await;
     let producer = client(&[&url]).batch_producer("t", ProducerConfig::default());
@@ -634,7 +634,7 @@ async fn records_that_wait_for_the_number_of_partitions_fail_together() {
 
 #[tokio::test]
 async fn the_number_of_partitions_is_asked_for_within_the_deadline_of_the_publish() {
-    let (router, asked) = counted(|| problem(Problem::new(ErrorCode::Unavailable, "")));
+    let (router, asked) = counted(|| problem(Problem::of(ProblemCode::Unavailable, "")));
     let url = serve(router).await;
     let config = ProducerConfig {
         deadline: Some(Duration::ZERO),
@@ -694,7 +694,7 @@ async fn the_deadline_of_a_batch_counts_from_its_oldest_record() {
     let (counter, gate) = (Arc::clone(&asked), Arc::clone(&answers));
     let publish = async move || {
         if counter.fetch_add(1, Ordering::SeqCst) > 0 {
-            return problem(Problem::new(ErrorCode::Unavailable, ""));
+            return problem(Problem::of(ProblemCode::Unavailable, ""));
         }
         gate.acquire().await.unwrap().forget();
         Json(json!({"topic": "t", "results": [{"partition": 0, "offset": 0}]})).into_response()
@@ -871,7 +871,7 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
         if counted_polls.fetch_add(1, Ordering::SeqCst) == 1 {
             return problem(Problem {
                 partition: Some(0),
-                ..Problem::new(ErrorCode::MemberFenced, "")
+                ..Problem::of(ProblemCode::MemberFenced, "")
             });
         }
         read(log, query, 1).await.into_response()
@@ -911,7 +911,7 @@ struct Group {
     /// Every commit that was made.
     commits: Vec<(u32, i64)>,
     /// The partitions whose commits are rejected, with the error code.
-    refused: Vec<(u32, ErrorCode)>,
+    refused: Vec<(u32, ProblemCode)>,
     /// The current member epoch. A membership with any other epoch has expired.
     epoch: u64,
     /// The partitions whose polls get no response.
@@ -948,7 +948,7 @@ impl Group {
     }
 
     /// Returns the error code with which a partition's commits are rejected, if any.
-    fn refusal(&self, partition: u32) -> Option<ErrorCode> {
+    fn refusal(&self, partition: u32) -> Option<ProblemCode> {
         self.refused
             .iter()
             .find(|refused| refused.0 == partition)
@@ -982,7 +982,7 @@ impl Group {
 fn taken_over() -> Response {
     problem(Problem {
         taken_over: Some(true),
-        ..Problem::new(ErrorCode::MemberFenced, "")
+        ..Problem::of(ProblemCode::MemberFenced, "")
     })
 }
 
@@ -999,7 +999,7 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
         }
         group.heartbeats += usize::from(!body["member_epoch"].is_null() && body["owned"].is_null());
         if group.ended(body["member_epoch"].as_u64()) {
-            return problem(Problem::new(ErrorCode::MemberFenced, ""));
+            return problem(Problem::of(ProblemCode::MemberFenced, ""));
         }
         Json(group.membership()).into_response()
     };
@@ -1011,7 +1011,7 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
         let partition = u32::try_from(body["partition"].as_u64().unwrap()).unwrap();
         let offset = body["offset"].as_i64().unwrap();
         if let Some(code) = group.refusal(partition) {
-            return problem(Problem::new(code, ""));
+            return problem(Problem::of(code, ""));
         }
         group.commits.push((partition, offset));
         group
@@ -1033,11 +1033,11 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
                     .get("member_epoch")
                     .map(|epoch| epoch.parse().unwrap()),
             ) {
-                return problem(Problem::new(ErrorCode::MemberFenced, ""));
+                return problem(Problem::of(ProblemCode::MemberFenced, ""));
             }
             let partition = query["partition"].parse().unwrap();
             if group.refused_polls.contains(&partition) {
-                return problem(Problem::new(ErrorCode::Unavailable, ""));
+                return problem(Problem::of(ProblemCode::Unavailable, ""));
             }
             let silent = group.silent.contains(&partition);
             group.unanswered += usize::from(silent);
@@ -1055,7 +1055,7 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
                 .leaderless
                 .contains(&query["partition"].parse().unwrap())
             {
-                return problem(Problem::new(ErrorCode::Unavailable, ""));
+                return problem(Problem::of(ProblemCode::Unavailable, ""));
             }
             if query["from"].starts_with("timestamp:") {
                 // `read` starts one record before the requested offset.
@@ -1113,7 +1113,7 @@ async fn a_member_that_begins_at_the_end_keeps_that_place_when_it_joins_again() 
     assert_eq!(next_records(&mut consumer).await, (0, vec![5, 6]));
     *group.lock().unwrap() = Group {
         given: vec![(0, -1)],
-        refused: vec![(0, ErrorCode::MemberFenced)],
+        refused: vec![(0, ProblemCode::MemberFenced)],
         ..Group::default()
     };
     let late = client(&[&url])
@@ -1145,7 +1145,7 @@ async fn a_refused_commit_concerns_its_partition_only() {
         .lock()
         .unwrap()
         .refused
-        .push((0, ErrorCode::MemberFenced));
+        .push((0, ProblemCode::MemberFenced));
     let error = consumer.commit().await.unwrap_err();
     assert!(
         matches!(error, ConsumeError::Fenced { partition: 0 }),
@@ -1180,8 +1180,8 @@ async fn commits_go_on_behind_a_refusal_and_stop_where_no_broker_answers() {
     next_records(&mut consumer).await;
     next_records(&mut consumer).await;
     for (code, commits) in [
-        (ErrorCode::Unavailable, vec![]),
-        (ErrorCode::OffsetOutOfRange, vec![(1_u32, 2_i64)]),
+        (ProblemCode::Unavailable, vec![]),
+        (ProblemCode::OffsetOutOfRange, vec![(1_u32, 2_i64)]),
     ] {
         group.lock().unwrap().refused = vec![(0, code)];
         consumer.commit().await.unwrap_err();
@@ -1327,7 +1327,7 @@ async fn a_reader_without_a_group_reads_only_the_partitions_it_names() {
 
 #[tokio::test]
 async fn brokers_are_tried_while_nobody_waits_for_a_poll() {
-    let (polls, tries) = counted(|| problem(Problem::new(ErrorCode::Unavailable, "")));
+    let (polls, tries) = counted(|| problem(Problem::of(ProblemCode::Unavailable, "")));
     let subscribed =
         Json(json!({"topic": "t", "start_offset": 0, "committed": -1, "replica_id": 1}));
     let url = serve(polls.route("/subscribe", post(async move || subscribed))).await;
@@ -1554,20 +1554,20 @@ async fn a_broker_tells_of_a_change_before_the_client_gives_up() {
     let told = Arc::clone(&seen);
     let router = Router::new().fallback(move |Query(query): Query<HashMap<String, String>>| {
         told.lock().unwrap().push(query.get("timeout_ms").cloned());
-        async { problem(Problem::new(ErrorCode::Conflict, "")) }
+        async { problem(Problem::of(ProblemCode::Conflict, "")) }
     });
     let admin = client(&[&serve(router).await]).admin();
     let guard = pubsub_client::admin::Guard::default();
     admin
-        .create_topic(&CreateTopicRequest::default())
+        .ensure_topic(&TopicCreation::default(), &guard)
         .await
         .unwrap_err();
     admin
-        .create_topics(&CreateTopicsRequest::default(), &guard)
+        .ensure_topics(&[], &guard)
         .await
         .unwrap_err();
     admin
-        .alter_topic("t", &AlterTopicRequest::default())
+        .patch_topic("t", &TopicPatch::default(), &guard)
         .await
         .unwrap_err();
     admin
@@ -1606,8 +1606,8 @@ async fn a_deletion_whose_answer_was_lost_is_not_sent_again() {
 /// requests, and rejects them if `busy` is set.
 fn older_broker(cluster: u128, peer: &str, busy: bool) -> (Router, Arc<AtomicUsize>) {
     let (router, count) = counted(move || match busy {
-        true => problem(Problem::new(
-            ErrorCode::NotEnoughReplicas,
+        true => problem(Problem::of(
+            ProblemCode::NotEnoughReplicas,
             "too few replicas",
         )),
         false => Json(json!({})).into_response(),
@@ -1643,7 +1643,7 @@ async fn a_learned_broker_of_an_older_release_is_used_only_if_it_is_of_the_same_
 #[tokio::test]
 async fn a_rejection_says_when_the_token_of_the_pod_was_withheld() {
     let url =
-        serve(counted(|| problem(Problem::new(ErrorCode::Unauthenticated, "no token"))).0).await;
+        serve(counted(|| problem(Problem::of(ProblemCode::Unauthenticated, "no token"))).0).await;
     let token = tempfile::NamedTempFile::new().unwrap();
     let credentials = pubsub_client::credentials::Credentials::Pod(token.path().to_owned());
     let client = Client::with_config(

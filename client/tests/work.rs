@@ -10,7 +10,7 @@ use pubsub_client::Client;
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::{CallError, TransportConfig};
 use pubsub_client::work::{Failed, TakenRecord, Verdicts, WorkConfig, Worker};
-use pubsub_core::wire::error::{ErrorCode, Problem};
+use pubsub_api::wire::error::{ProblemCode, Problem};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -119,7 +119,7 @@ async fn take(State(queue): State<Queue>, Json(body): Json<Value>) -> Response {
         .fetch_update(Ordering::SeqCst, Ordering::SeqCst, fewer)
         .is_ok()
     {
-        let problem = Problem::new(ErrorCode::Unavailable, "no coordinator");
+        let problem = Problem::of(ProblemCode::Unavailable, "no coordinator");
         return (StatusCode::SERVICE_UNAVAILABLE, Json(problem)).into_response();
     }
     queue.takes.lock().unwrap().push(body);

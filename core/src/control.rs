@@ -67,8 +67,8 @@ use crate::ids::{
 };
 use crate::peer::notice::Decline;
 use crate::rules::Rules;
-use crate::wire::admin::TopicSettings;
-use crate::wire::internal::{AlterIsr, Message, Pause};
+use crate::wire::admin::TopicPatch;
+use crate::peer::messages::{AlterIsr, Message, Pause};
 use crate::wire::tenants::Tenant;
 use image::Image;
 use serde::{Deserialize, Serialize};
@@ -77,10 +77,6 @@ use std::sync::Arc;
 
 /// The oldest and newest feature levels that this program can read and write.
 pub const VERSIONS: (u16, u16) = (1, 9);
-/// The feature level from which the image holds partitioners and Kafka settings.
-pub const EXTRAS_LEVEL: u16 = 8;
-/// The feature level from which brokers store work queue state and delayed records.
-pub const QUEUES_LEVEL: u16 = 7;
 
 /// Matches an admin request with its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -278,7 +274,7 @@ pub enum Command {
         id: TopicId,
         /// The requested settings. Omitted settings get their defaults, or keep the values of an
         /// existing topic.
-        settings: TopicSettings,
+        settings: TopicPatch,
         /// The preferred leader of partition 0 (`owner_id` in the API).
         leader: Option<BrokerId>,
         /// Replace the current owner if the topic already exists.
@@ -300,7 +296,7 @@ pub enum Command {
     AlterTopic {
         name: TopicName,
         /// The changes. They apply to the settings that the image has at commit time.
-        change: TopicSettings,
+        change: TopicPatch,
         /// Change the topic only if its owner has this `uid`, or if it has no owner.
         owner_uid: Option<String>,
         /// Replace the current owner.

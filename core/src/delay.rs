@@ -33,9 +33,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The feature level from which delayed records can be cancelled. Older brokers publish delayed
-/// records without first committing an intent.
-pub const CANCEL_LEVEL: u16 = 8;
 
 /// The initial backoff before a failed delivery is retried, in milliseconds. It doubles with each
 /// failure.

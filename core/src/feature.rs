@@ -23,13 +23,15 @@ pub enum Feature {
     AllDeadLetters,
     /// Batches and the progress of consumers can be imported.
     Backups,
-    /// Delayed records can be cancelled. Older brokers would publish them regardless.
+    /// Delayed records can be cancelled. Older brokers publish them without first committing an
+    /// intent.
     DelayCancellation,
     /// Replicas store the receipts of idempotency keys.
     Deduplication,
     /// Grants name OIDC users and groups, and allow `monitor`.
     ExtendedGrants,
-    /// Coordinators delete groups that have been idle for long.
+    /// Coordinators store how long groups have been idle. An older one would not reset that time
+    /// when a group is used.
     GroupExpiry,
     /// The image records that a topic has gained partitions.
     GrownTopics,
@@ -39,13 +41,13 @@ pub enum Feature {
     KafkaGroups,
     /// The newest record of a key can be looked up.
     KeyLookup,
-    /// A Kafka batch may exceed the size of an ordinary batch.
+    /// Logs hold Kafka batches that do not fit into one plain batch.
     LargeKafkaBatches,
     /// A topic may raise its record limit above the default.
     LargeRecords,
     /// A broker understands PAUSE. An older one would drop the whole bundle of messages.
     Pause,
-    /// Records can be deleted on request.
+    /// Records can be deleted on request, so a log can start inside a batch.
     Purge,
     /// The image holds rebalances and manual placement, and brokers can be forgotten.
     Rebalancing,

@@ -69,7 +69,7 @@ pub enum GroupRequest {
         /// the default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         session_ms: Option<u64>,
-        /// The client details of a Kafka member. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
+        /// The client details of a Kafka member. Requires `Feature::KafkaGroups`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         profile: Option<Profile>,
     },
@@ -107,11 +107,11 @@ pub enum GroupRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         instance: Option<String>,
         /// Extra data that Kafka clients store with the offset. Requires
-        /// [`kafka::KAFKA_GROUPS_LEVEL`].
+        /// `Feature::KafkaGroups`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         annotation: Option<Annotation>,
         /// The transaction that this commit belongs to. Its marker commits or aborts the offset.
-        /// Requires [`transactions::TRANSACTIONS_LEVEL`].
+        /// Requires `Feature::Transactions`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         transaction: Option<InTransaction>,
     },
@@ -144,39 +144,39 @@ pub enum GroupRequest {
         change: SettingsChange,
     },
     /// Reads or changes the ledger that tracks which of a queue's dead letters have been redriven.
-    /// Requires [`redrive::REDRIVE_LEVEL`].
+    /// Requires `Feature::Redrive`.
     Redrive {
         /// Identifies the queue and its dead-letter topic.
         ledger: redrive::LedgerId,
         operation: redrive::Operation,
     },
     /// Informs every coordinator that records were deleted. Requires
-    /// [`crate::partition::PURGE_LEVEL`].
+    /// `Feature::Purge`.
     Purged {
         topic: TopicId,
         /// The partitions, with their new log starts.
         log_starts: Vec<(u32, crate::ids::Offset)>,
     },
-    /// Lists or retries open jobs. Requires [`work::jobs::JOB_CONTROL_LEVEL`].
+    /// Lists or retries open jobs. Requires `Feature::JobControl`.
     Jobs {
         group: GroupId,
         topic: TopicId,
         operation: JobOperation,
     },
     /// Advances a reader to the progress that a backup recorded. Requires
-    /// [`crate::backup::BACKUP_LEVEL`].
+    /// `Feature::Backups`.
     Import {
         topic: TopicId,
         /// The reader and its saved progress.
         progress: crate::backup::Progress,
     },
-    /// A request from a Kafka client. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
+    /// A request from a Kafka client. Requires `Feature::KafkaGroups`.
     Kafka {
         group: GroupId,
         operation: Operation,
     },
     /// A request about a transactional id. This variant and the following ones require
-    /// [`transactions::TRANSACTIONS_LEVEL`].
+    /// `Feature::Transactions`.
     Transaction {
         id: TransactionalId,
         operation: transactions::Operation,
@@ -442,14 +442,4 @@ pub enum GroupError {
         "the coordinator changed before the commit was replicated; it may or may not be stored"
     )]
     Unknown,
-}
-
-impl Reader {
-    /// Returns the group id if the reader is a group.
-    pub fn group(&self) -> Option<&GroupId> {
-        match self {
-            Self::Group(group) => Some(group),
-            Self::Consumer(_) | Self::Anonymous => None,
-        }
-    }
 }

@@ -14,8 +14,6 @@ use crate::record::{Batch, BatchError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The feature level from which brokers send key lookups to each other.
-pub const LOOKUP_LEVEL: u16 = 8;
 
 /// A record in an index. Entries are ordered by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -65,9 +65,6 @@ pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 
-/// The feature level from which records can be deleted on request, so that a log can start inside a
-/// batch.
-pub const PURGE_LEVEL: u16 = 8;
 
 /// The initial backoff before a request to an unresponsive broker is retried. It doubles up to the
 /// maximum.

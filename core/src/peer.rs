@@ -1,4 +1,4 @@
-//! Typed requests between brokers, carried by [`crate::wire::link::Kind::Rpc`] frames.
+//! Typed requests between brokers, carried by [`crate::peer::link::Kind::Rpc`] frames.
 //!
 //! A request is a JSON head followed by a body, which is empty unless the variant describes it. A
 //! response has the same form. Its head is a `Result` that holds either the type that the variant
@@ -18,7 +18,7 @@ use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPar
 use crate::isolation::{Aborted, Isolation};
 use crate::partition::ReplicaView;
 use crate::record::timestamps::TimeQuery;
-use crate::wire::admin::{AlterTopicRequest, CreateTopicRequest};
+use crate::wire::admin::{TopicPatch, TopicCreation};
 use crate::wire::error::Problem;
 use crate::wire::tenants::Tenant;
 use serde::{Deserialize, Serialize};
@@ -67,10 +67,10 @@ pub enum Request {
     ExportDelayed(u64),
     /// Lists, reads or cancels a topic's delayed records. The receiver must lead the given
     /// partition of the internal topic that stores them, and must support
-    /// [`crate::delay::CANCEL_LEVEL`].
+    /// `Feature::DelayCancellation`.
     Delayed(TopicPartition, TopicId, DelayedQuery),
     /// Deletes the oldest records of a partition, and returns its low watermark. Needs
-    /// [`crate::partition::PURGE_LEVEL`].
+    /// `Feature::Purge`.
     Purge {
         /// A partition that the receiver leads.
         partition: TopicPartition,
@@ -86,7 +86,7 @@ pub enum Request {
     /// [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
     /// Searches partitions for the key in the body. Returns the newest [`crate::lookup::Located`]
-    /// among them, if there is one. Needs [`crate::lookup::LOOKUP_LEVEL`].
+    /// among them, if there is one. Needs `Feature::KeyLookup`.
     LookUp {
         /// A compacted topic.
         topic: TopicId,
@@ -103,21 +103,21 @@ pub enum Request {
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
     /// Waits until the receiver has applied the given image, then searches its in-sync replicas for
     /// an idempotency key. Returns an optional [`crate::dedup::KeyUse`] and the position of the
-    /// receiver's image. Needs [`crate::dedup::DEDUP_LEVEL`].
+    /// receiver's image. Needs `Feature::Deduplication`.
     FindKey(KeyHash, At),
     /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
     ListEpochs(TopicPartition),
     /// Returns the partition, producer and first offset of the oldest open transaction in each
-    /// partition that the receiver leads. Needs [`crate::group::transactions::TRANSACTIONS_LEVEL`].
+    /// partition that the receiver leads. Needs `Feature::Transactions`.
     ListOpenTransactions,
     /// Returns the receiver's largest replicas, each as its partition and its size in bytes. The
-    /// receiver must support [`crate::control::image::BALANCE_LEVEL`].
+    /// receiver must support `Feature::Rebalancing`.
     ReplicaSizes,
     /// Returns each [`crate::active_producers::ActiveProducer`] of the receiver's replica. Needs
-    /// [`crate::group::transactions::TRANSACTIONS_LEVEL`].
+    /// `Feature::Transactions`.
     ListProducers(TopicPartition),
     /// Returns the receiver's [`crate::quota::Report`]. Needs
-    /// [`crate::control::image::TENANTS_LEVEL`].
+    /// `Feature::Tenants`.
     TenantUsage,
 }
 
@@ -284,25 +284,13 @@ pub enum Change {
     SetAccountKeys(serde_json::Value),
 }
 
-impl Change {
-    /// Returns a change of a topic.
-    pub fn topic(name: TopicName, owner_uid: Option<String>, change: TopicChange) -> Self {
-        Self::Topic {
-            name,
-            owner_uid,
-            change: Box::new(change),
-            extras: Extras::default(),
-        }
-    }
-}
-
 /// A requested change to one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum TopicChange {
     /// Creates the topic, unless it exists with the same settings.
     Create {
         /// The topic's settings.
-        request: CreateTopicRequest,
+        request: TopicCreation,
         /// The new topic's id. It is chosen once, so that a retried proposal refers to the same
         /// topic.
         id: TopicId,
@@ -312,7 +300,7 @@ pub enum TopicChange {
     /// Changes the topic's settings.
     Alter {
         /// The settings to change.
-        settings: AlterTopicRequest,
+        settings: TopicPatch,
         /// Whether to replace its owner.
         take_ownership: bool,
     },

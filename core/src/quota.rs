@@ -371,13 +371,11 @@ impl Ledger {
     }
 }
 
-fn sum(usage: Usage, used: &Used) -> Usage {
+fn sum(mut usage: Usage, used: &Used) -> Usage {
     let [published, read] = used.flows.map(|flow| flow.bytes_per_second);
-    Usage {
-        stored_bytes: usage.stored_bytes.saturating_add(used.stored_bytes),
-        partitions: usage.partitions,
-        publish_bytes_per_second: usage.publish_bytes_per_second.saturating_add(published),
-        read_bytes_per_second: usage.read_bytes_per_second.saturating_add(read),
-        connections: usage.connections.saturating_add(used.connections),
-    }
+    usage.stored_bytes = usage.stored_bytes.saturating_add(used.stored_bytes);
+    usage.publish_bytes_per_second = usage.publish_bytes_per_second.saturating_add(published);
+    usage.read_bytes_per_second = usage.read_bytes_per_second.saturating_add(read);
+    usage.connections = usage.connections.saturating_add(used.connections);
+    usage
 }

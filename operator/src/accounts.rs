@@ -21,7 +21,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use pubsub_client::Client;
 use pubsub_client::transport::Request;
 use pubsub_core::access::accounts::{ACCOUNT_KEYS_BYTES_MAX, AccountKeys};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use roll::Roll;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -176,7 +176,7 @@ impl Accounts {
         }
         let admin = self.client.admin();
         let held = match admin.account_keys().await {
-            Err(error) if error.code() == Some(ErrorCode::MethodNotAllowed) => self.sent.clone(),
+            Err(error) if error.problem_code() == Some(ProblemCode::MethodNotAllowed) => self.sent.clone(),
             held => held.context("read the brokers' signing keys")?,
         };
         let mut document = self.keys(held.as_ref()).await?;
@@ -192,7 +192,7 @@ impl Accounts {
             let mut sent = admin.set_account_keys(&json!(document)).await;
             if sent
                 .as_ref()
-                .is_err_and(|error| error.code() == Some(ErrorCode::ValidationFailed))
+                .is_err_and(|error| error.problem_code() == Some(ProblemCode::ValidationFailed))
             {
                 missed.extend(self.trim(&mut document, RELEASED_BYTES_MAX).await?);
                 sent = admin.set_account_keys(&json!(document)).await;

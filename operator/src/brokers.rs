@@ -17,10 +17,10 @@ use pubsub_client::Client;
 use pubsub_client::admin::Guard;
 use pubsub_client::transport::{CallError, Request};
 use pubsub_core::wire::admin::{
-    AlterTopicRequest, CreateTopicRequest, GroupDetail, Metadata, TopicAltered, TopicCreated,
-    TopicDescription, TopicList, TopicOptions,
+    TopicPatch, TopicCreation, GroupStatus, Metadata, TopicAltered, TopicCreated,
+    TopicDescription, TopicList,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -120,12 +120,11 @@ impl Brokers {
     /// If the future is dropped, the topic may or may not be created. Retrying is safe.
     pub async fn create(
         &self,
-        request: &CreateTopicRequest,
-        options: &TopicOptions,
+        request: &TopicCreation,
     ) -> Result<TopicCreated, CallError> {
         self.client
             .admin()
-            .create_topic_with_options(request, options, &Guard::default())
+            .ensure_topic(request, &Guard::default())
             .await
     }
 
@@ -140,8 +139,7 @@ impl Brokers {
     pub async fn alter(
         &self,
         topic: &str,
-        change: &AlterTopicRequest,
-        options: &TopicOptions,
+        change: &TopicPatch,
         owner_uid: &str,
         take_ownership: bool,
     ) -> Result<TopicAltered, CallError> {
@@ -151,7 +149,7 @@ impl Brokers {
         };
         self.client
             .admin()
-            .alter_topic_with_options(topic, change, options, &guard)
+            .patch_topic(topic, change, &guard)
             .await
     }
 
@@ -217,11 +215,8 @@ impl Brokers {
         owner_uid: &str,
         owner: Option<Value>,
     ) -> Result<(), CallError> {
-        let change = AlterTopicRequest {
-            owner: Some(owner),
-            ..AlterTopicRequest::default()
-        };
-        self.alter(topic, &change, &TopicOptions::default(), owner_uid, false)
+        let change = TopicPatch::default().with_owner(Some(owner));
+        self.alter(topic, &change, owner_uid, false)
             .await
             .map(drop)
     }
@@ -257,7 +252,7 @@ impl Brokers {
         let answers: Vec<_> = futures::stream::iter(ids)
             .map(|id| {
                 let admin = admin.clone();
-                async move { admin.group(&id).await }
+                async move { admin.group_status(&id).await }
             })
             .buffer_unordered(GROUPS_AT_ONCE)
             .take_until(tokio::time::sleep(GROUPS_TIME_MAX))
@@ -269,11 +264,11 @@ impl Brokers {
 
 /// Returns (topic, group, lag) for each partition whose lag is known. Unknown lags are omitted,
 /// because zero would imply that everything was read.
-fn known_lags(answer: Result<GroupDetail, CallError>) -> Vec<(String, String, i64)> {
+fn known_lags(answer: Result<GroupStatus, CallError>) -> Vec<(String, String, i64)> {
     // The group was deleted meanwhile, or its coordinator is unavailable. Other groups are
     // unaffected.
     let answer = answer.inspect_err(|error| debug!(%error, "a group was skipped"));
-    let Ok(GroupDetail {
+    let Ok(GroupStatus {
         group_id,
         partitions,
         ..
@@ -311,12 +306,12 @@ fn by_topic(lags: impl Iterator<Item = (String, String, i64)>) -> BTreeMap<Strin
         .collect()
 }
 
-fn is(error: &CallError, code: ErrorCode) -> bool {
-    error.problem().is_some_and(|problem| problem.code == code)
+fn is(error: &CallError, code: ProblemCode) -> bool {
+    error.problem().is_some_and(|problem| problem.code() == code)
 }
 
 fn is_not_found(error: &CallError) -> bool {
-    is(error, ErrorCode::TopicNotFound)
+    is(error, ProblemCode::TopicNotFound)
 }
 
 /// The task that observes topics on the brokers.

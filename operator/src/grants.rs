@@ -24,7 +24,7 @@ use plan::{IGNORED, OF_TENANTS, Planned};
 use pubsub_client::Client;
 use pubsub_client::transport::Request;
 use pubsub_core::access::GrantSpec;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -203,7 +203,7 @@ impl Grants {
             Err(error)
                 if error
                     .problem()
-                    .is_none_or(|problem| problem.code != ErrorCode::GrantNotFound) =>
+                    .is_none_or(|problem| problem.code() != ProblemCode::GrantNotFound) =>
             {
                 return Err(error).context("revoke a grant");
             }

@@ -13,7 +13,7 @@ use crate::crd::{AdoptionPolicy, Encryption, TopicSpec};
 use crate::owner::{Assignment, Owner};
 use desired::{Desired, Difference};
 use pubsub_core::wire::admin::{
-    AlterTopicRequest, BrokerDescription, BrokerStanding, CreateTopicRequest, TopicDescription,
+    TopicPatch, BrokerDescription, BrokerStanding, TopicCreation, TopicDescription,
 };
 
 /// A snapshot of the state that the brokers report.
@@ -114,7 +114,7 @@ pub enum Why {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The request to the brokers, including the owner.
-    pub request: AlterTopicRequest,
+    pub request: TopicPatch,
     /// Whether the brokers should replace the stored owner.
     pub take_ownership: bool,
     pub why: Why,
@@ -128,7 +128,7 @@ pub enum Plan {
     /// The topic already matches the spec.
     Nothing,
     /// Create the topic.
-    Create(Box<CreateTopicRequest>),
+    Create(Box<TopicCreation>),
     /// Change the topic.
     Alter(Box<Change>),
     /// Change nothing, because the topic does not belong to this object or can never match the

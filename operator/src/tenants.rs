@@ -23,7 +23,7 @@ use kube::{Resource, ResourceExt};
 use plan::{OWNER, Plan, Verdict};
 use pubsub_client::Client;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use pubsub_core::wire::tenants::{self as wire, TenantDescription};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -326,7 +326,7 @@ impl Tenants {
 fn is_not_found(error: &CallError) -> bool {
     error
         .problem()
-        .is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::TenantNotFound))
+        .is_some_and(|problem| problem.code() == ProblemCode::TenantNotFound)
 }
 
 /// Returns the verdict for a request that the brokers refused. `kept` is the version that stays in
@@ -335,9 +335,9 @@ fn refusal(error: CallError, kept: Option<TenantDescription>) -> Result<Verdict,
     let Some(problem) = error.problem() else {
         return Err(error);
     };
-    let (reason, message) = match problem.code {
-        ErrorCode::Conflict => ("PrefixInUse", problem.detail.to_string()),
-        ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed | ErrorCode::Unsupported => (
+    let (reason, message) = match problem.code() {
+        ProblemCode::Conflict => ("PrefixInUse", problem.detail.to_string()),
+        ProblemCode::RouteNotFound | ProblemCode::MethodNotAllowed | ProblemCode::Unsupported => (
             "OlderBroker",
             "a broker does not support tenants: upgrade all brokers and wait ten minutes"
                 .to_owned(),

@@ -311,6 +311,25 @@ pub struct Settings {
     pub backoff: Backoff,
 }
 
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            max_attempts: 10,
+            ack_wait_ms: 30_000,
+            dead_letter_topic: None,
+            dead_letter_principal: None,
+            ordered: true,
+            from_end: false,
+            filter: Vec::new(),
+            dead_letters: DeadLetterMode::Own,
+            topic_name: None,
+            paused: false,
+            max_in_flight: None,
+            backoff: Backoff::default(),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRecords {
     pub partition: u32,

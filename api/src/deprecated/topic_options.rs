@@ -187,7 +187,30 @@ impl<'de, K: DeserializeSeed<'de>> Visitor<'de> for KeySeed<K> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::wire::admin::TopicSettings;
+    use crate::wire::admin::{CreateTopicRequest, TopicCreation, TopicPatch, TopicSettings};
+
+    #[test]
+    fn released_types_write_the_same_json_as_their_successors() {
+        let config: TopicConfig = serde_json::from_str(
+            r#"{"replication_factor":3,"min_isr":1,"retention_ms":2,"retention_bytes":3,"compact":true,
+                "max_record_bytes":4,"compression":"lz4","unclean_election":true,"partitioner":"murmur2",
+                "dedup_window_ms":5,"kafka_settings":{"a":"b"}}"#,
+        )
+        .unwrap();
+        let settings = TopicSettings::like(&config);
+        let options = TopicOptions::like(&config);
+        let patch = TopicPatch::like(&config);
+
+        assert_eq!(
+            serde_json::to_string(&WithOptions::new(&settings, options.clone())).unwrap(),
+            serde_json::to_string(&patch).unwrap()
+        );
+        let request = CreateTopicRequest::new("a", settings);
+        assert_eq!(
+            serde_json::to_string(&WithOptions::new(request, options)).unwrap(),
+            serde_json::to_string(&TopicCreation::new("a", patch)).unwrap()
+        );
+    }
 
     #[test]
     fn options_share_an_object_with_the_settings_and_unknown_members_are_refused() {

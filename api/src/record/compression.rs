@@ -9,11 +9,7 @@ use crate::limits::BATCH_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// The minimum feature level at which brokers store compressed batches as received.
-pub const COMPRESSION_LEVEL: u16 = 2;
 
-/// The minimum feature level at which topics can configure the compression of their batches.
-pub const TOPIC_COMPRESSION_LEVEL: u16 = 3;
 
 /// How frames are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

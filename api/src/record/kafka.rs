@@ -23,10 +23,6 @@ use uuid::Uuid;
 pub(super) use writer::Writer;
 use writer::write_batch;
 
-/// The minimum feature level at which brokers store Kafka batches as received.
-pub const KAFKA_LEVEL: u16 = 5;
-/// The feature level from which brokers store Kafka batches that do not fit into one plain batch.
-pub const LARGE_KAFKA_LEVEL: u16 = 8;
 /// The header flags that identify a Kafka batch.
 pub(super) const FLAGS: u16 = 0x100;
 /// The maximum number of records in a Kafka batch. Such a batch is limited only by its size, and a

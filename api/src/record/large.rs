@@ -12,8 +12,6 @@ use crate::limits::{
 };
 use std::io::Cursor;
 
-/// The feature level from which a topic may raise its record limit above [`RECORD_BYTES_MAX`].
-pub const LARGE_RECORD_LEVEL: u16 = 8;
 
 impl Batch {
     /// Returns whether the batch exceeds the size limit of an ordinary batch.

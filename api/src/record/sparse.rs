@@ -7,8 +7,6 @@ use super::{Batch, BatchBuilder, BatchError, HEADER_BYTES, Producer, crc, u32_at
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The minimum feature level at which logs are compacted.
-pub const COMPACTION_LEVEL: u16 = 6;
 /// The flag that marks a sparse batch. It is combined with the flags for the records' encoding.
 pub(super) const SPARSE: u16 = 0x200;
 /// The maximum number of offsets in one gap. Kafka clients read a batch's offset count as a signed

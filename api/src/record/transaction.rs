@@ -178,7 +178,7 @@ impl Batch {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::record::KafkaBatchError;
@@ -186,7 +186,7 @@ pub(crate) mod tests {
     const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 3 };
 
     /// Returns a transactional batch with one record.
-    pub(crate) fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
+    fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
         let mut sent = Marker {
             producer,
             commits: true,

@@ -61,6 +61,13 @@ pub struct BrokerShare {
     pub planned_bytes: u64,
 }
 
+impl BrokerShare {
+    /// Returns the share of a broker that holds nothing.
+    pub fn empty(broker_id: BrokerId, zone: Option<String>) -> Self {
+        Self { broker_id, zone, replicas: 0, leaders: 0, bytes: 0, planned_replicas: 0, planned_leaders: 0, planned_bytes: 0 }
+    }
+}
+
 /// One move of a [`RebalancePlan`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -78,6 +85,13 @@ pub struct PlannedMove {
     pub to: Vec<BrokerId>,
     /// The approximate size of one replica.
     pub bytes: u64,
+}
+
+impl PlannedMove {
+    /// Describes a move.
+    pub fn new(topic: String, partition: u32, from: Vec<BrokerId>, to: Vec<BrokerId>, bytes: u64) -> Self {
+        Self { topic, partition, from, to, bytes }
+    }
 }
 
 /// Response to `DELETE /admin/brokers/{broker}`.

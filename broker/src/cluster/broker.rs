@@ -20,7 +20,7 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
-use pubsub_core::wire::link::{AppendRequest, Kind};
+use pubsub_core::peer::link::{AppendRequest, Kind};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};

@@ -22,7 +22,7 @@ use pubsub_core::control::{
 };
 use pubsub_core::ids::{BrokerId, ClusterId};
 use pubsub_core::limits::{INBOX_MAX, MESSAGES_MAX, PROTO};
-use pubsub_core::wire::internal::{Message, PeerHeader};
+use pubsub_core::peer::messages::{Message, PeerHeader};
 use sender::Sender;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -2,7 +2,7 @@
 //! flight.
 
 use pubsub_core::ids::{LeaderEpoch, TopicPartition};
-use pubsub_core::wire::internal::Pause;
+use pubsub_core::peer::messages::Pause;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -16,7 +16,7 @@ use futures::future::{join_all, try_join_all};
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, LeaderEpoch};
-use pubsub_core::wire::link::Kind;
+use pubsub_core::peer::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

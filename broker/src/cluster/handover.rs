@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use pubsub_core::control::Input;
 use pubsub_core::ids::Offset;
 use pubsub_core::partition::Role;
-use pubsub_core::wire::internal::Pause;
+use pubsub_core::peer::messages::Pause;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

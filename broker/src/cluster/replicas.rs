@@ -25,7 +25,7 @@ use pubsub_core::partition::{
     WriteId,
 };
 use pubsub_core::record::Batch;
-use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
+use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest};
 use pusher::Pusher;
 use signals::Signals;
 use std::collections::{BTreeMap, HashMap, VecDeque};

@@ -23,8 +23,8 @@ use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
 };
-use pubsub_core::wire::error::{ErrorCode, Problem};
-use pubsub_core::wire::link::{KafkaRequest, Kind, read_fetched, write_fetched, write_head};
+use pubsub_core::wire::error::{ProblemCode, Problem};
+use pubsub_core::peer::link::{KafkaRequest, Kind, read_fetched, write_fetched, write_head};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -191,8 +191,8 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
         Code::None => high_watermark.max(from),
         Code::OffsetOutOfRange => high_watermark,
         Code::CorruptMessage | Code::KafkaStorageError => {
-            let problem = Problem::new(
-                ErrorCode::Internal,
+            let problem = Problem::of(
+                ProblemCode::Internal,
                 "another broker could not read its log".to_owned(),
             );
             return Some((index, Err(Box::new(problem)), Bytes::new()));

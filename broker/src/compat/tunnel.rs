@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::FORWARD_ANSWER_BYTES_MAX;
 use pubsub_core::wire::client::FORWARDED_HEADER;
-use pubsub_core::wire::error::{ErrorCode, Problem};
-use pubsub_core::wire::link::{AnswerHead, RequestHead, read_head};
+use pubsub_core::wire::error::{ProblemCode, Problem};
+use pubsub_core::peer::link::{AnswerHead, RequestHead, read_head};
 use std::sync::Arc;
 
 /// A handler for client requests that another broker has forwarded.
@@ -78,8 +78,8 @@ pub(crate) async fn written(response: Response) -> (AnswerHead, Bytes) {
             body,
         ),
         Err(_) => {
-            let problem = Problem::new(
-                ErrorCode::Internal,
+            let problem = Problem::of(
+                ProblemCode::Internal,
                 "the response is too large to forward".to_owned(),
             );
             let body = serde_json::to_vec(&problem).expect("a problem has only string keys");
@@ -99,7 +99,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use axum::response::IntoResponse;
-    use pubsub_core::wire::link::write_head;
+    use pubsub_core::peer::link::write_head;
 
     #[tokio::test]
     async fn a_request_and_its_answer_come_through_a_link_as_they_were() {

@@ -11,7 +11,7 @@ use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use axum::extract::Request;
 use http::{HeaderMap, Method, header};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// Returns what a route requires; `None` if it is public.
 fn requires(method: &Method, route: &str) -> Option<Requires> {
@@ -153,7 +153,7 @@ pub(crate) fn check(
         .inspect_err(|error| {
             // Audit only authorization failures. Any client can send unauthenticated requests, and
             // they must not flood the audit log.
-            if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
+            if is_audited(method, route) && error.code() == ProblemCode::Forbidden {
                 cx.audit(&format!("{method} {route}"), path, Some(error));
             }
         })

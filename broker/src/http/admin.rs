@@ -24,12 +24,11 @@ use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use axum::Json;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
-use pubsub_core::control::Extras;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId, TopicName};
 use pubsub_core::limits::{PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::peer::{Applied, Change, TopicChange};
-use pubsub_core::wire::admin::{AlterTopicRequest, TopicAltered, TopicDescription, WithOptions};
+use pubsub_core::wire::admin::{TopicPatch, TopicAltered, TopicDescription};
 use pubsub_core::wire::client::METADATA_HEADER;
 use pubsub_core::wire::error::Problem;
 use std::sync::Arc;
@@ -116,16 +115,7 @@ impl Admin {
         name: &TopicName,
         change: TopicChange,
     ) -> ServiceResult<(At, TopicDescription)> {
-        self.described_with(name, change, Extras::default()).await
-    }
-
-    async fn described_with(
-        &self,
-        name: &TopicName,
-        change: TopicChange,
-        extras: Extras,
-    ) -> ServiceResult<(At, TopicDescription)> {
-        let change = Change::topic(name.clone(), self.owner_uid.clone(), change).with(extras);
+        let change = Change::topic(name.clone(), self.owner_uid.clone(), change);
         let (applied, image) = self.change(change).await?;
         let entry = image
             .topics
@@ -147,7 +137,7 @@ pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
 
 /// Changes a topic's settings, or adds partitions.
 #[utoipa::path(
-    patch, path = "/admin/topics/{name}", tag = "admin", request_body = AlterTopicRequest,
+    patch, path = "/admin/topics/{name}", tag = "admin", request_body = TopicPatch,
     params(
         ("take_ownership" = Option<bool>, Query, description = "Replace the current owner with the `owner` in the body"),
     ),
@@ -164,11 +154,7 @@ pub(crate) async fn alter(
     whole: Whole,
 ) -> ServiceResult<Response> {
     let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
-    let WithOptions::<AlterTopicRequest> {
-        request: settings,
-        options,
-        ..
-    } = admin.whole.json()?;
+    let settings: TopicPatch = admin.whole.json()?;
     let name = changeable(name, "path")?;
     // Read the topic's old state before the first attempt. If the change is retried, the image that
     // the last attempt starts from may already contain it.
@@ -182,8 +168,13 @@ pub(crate) async fn alter(
         settings,
         take_ownership,
     };
-    let (at, topic) = admin.described_with(&name, change, options.into()).await?;
-    Ok(answer(at, TopicAltered::new(before.as_deref(), topic)))
+    let (at, topic) = admin.described(&name, change).await?;
+
+    let mut altered = TopicAltered::of(topic);
+    if let Some(before) = before {
+        altered = altered.compared_with(&before.config, before.partitions.len(), before.grown);
+    }
+    Ok(answer(at, altered))
 }
 
 /// Builds the response to a change, with a header that identifies the first image that contains the

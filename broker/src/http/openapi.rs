@@ -6,13 +6,12 @@ pub(crate) mod parameters;
 use super::serve::App;
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
-use pubsub_core::wire::admin::TopicOptions;
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use serde_json::Value;
 use std::sync::LazyLock;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
-use utoipa::{OpenApi, PartialSchema};
+use utoipa::OpenApi;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 #[derive(OpenApi)]
@@ -38,31 +37,11 @@ pub(super) fn all_routes() -> OpenApiRouter<App> {
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     let mut document = Api::openapi().merge_from(all_routes().into_openapi());
     answers::complete(&mut document);
-    add_topic_options(&mut document);
     add_paused(&mut document);
     document
         .to_pretty_json()
         .expect("a document of strings and numbers")
 });
-
-/// Adds the topic options to the schemas for creating and altering topics. They are fields of those
-/// bodies, although they have a separate Rust type.
-fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
-    let RefOr::T(Schema::Object(options)) = TopicOptions::schema() else {
-        return;
-    };
-    for (name, schema) in document
-        .components
-        .iter_mut()
-        .flat_map(|components| &mut components.schemas)
-    {
-        if let ("CreateTopicRequest" | "AlterTopicRequest", RefOr::T(Schema::Object(body))) =
-            (name.as_str(), schema)
-        {
-            body.properties.extend(options.properties.clone());
-        }
-    }
-}
 
 /// Adds `paused` to the schema of a take response. The field can't be added to the Rust type,
 /// because that type is part of a released API.
@@ -153,21 +132,16 @@ pub(crate) async fn page() -> Html<&'static str> {
 /// response links to that anchor.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
-    let released = ErrorCode::ALL
-        .iter()
-        .map(|code| (code.as_str(), code.status(), code.about()));
-    let extended = ExtendedCode::ALL
-        .iter()
-        .map(|code| (code.as_str(), code.status(), code.about()));
-    let row = |(code, status, about): (&str, u16, &str)| {
-        let about = escaped(about);
+    let row = |code: &ProblemCode| {
+        let status = code.status();
+        let about = escaped(code.about());
         format!(
             "<tr id=\"{code}\"><td>{status}</td><td><code>{code}</code></td><td>{about}</td></tr>\n"
         )
     };
     include_str!("docs.html").replace(
         "<!-- codes -->",
-        &released.chain(extended).map(row).collect::<String>(),
+        &ProblemCode::ALL.iter().map(row).collect::<String>(),
     )
 });
 
@@ -179,8 +153,8 @@ mod tests {
 
     #[test]
     fn what_a_problem_gives_as_its_type_is_a_place_of_the_page() {
-        for code in ErrorCode::ALL {
-            let kind = Problem::new(*code, "").kind;
+        for code in ProblemCode::ALL {
+            let kind = Problem::of(*code, "").kind;
             let place = format!("<tr id=\"{}\">", kind.strip_prefix("/docs#").unwrap());
             let row = PAGE
                 .split(&place)
@@ -241,11 +215,9 @@ mod tests {
     fn problems_are_described_with_the_codes_that_are_sent() {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         let described = &document["components"]["schemas"]["ErrorCode"]["enum"];
-        let extended = ExtendedCode::ALL.iter().map(|code| code.as_str());
-        let sent: Vec<&str> = ErrorCode::ALL
+        let sent: Vec<&str> = ProblemCode::ALL
             .iter()
             .map(|code| code.as_str())
-            .chain(extended)
             .collect();
         assert_eq!(*described, serde_json::json!(sent));
     }

@@ -15,6 +15,7 @@ mod options;
 mod pieces;
 mod trace;
 
+use pubsub_core::feature::Feature;
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::lines::Lines;
 use crate::http::serve::call::hold;
@@ -34,7 +35,7 @@ use pubsub_core::dedup::{Claim, Layout};
 use pubsub_core::limits::PRODUCER_BATCHES_MAX;
 use pubsub_core::partition::Appended;
 use pubsub_core::quota::Rate;
-use pubsub_core::record::{Batch, BatchBuilder, COMPACTION_LEVEL, COMPRESSION_LEVEL, Producer};
+use pubsub_core::record::{Batch, BatchBuilder, Producer};
 use pubsub_core::wire::client::{
     EXPECTED_OFFSET_HEADER, LEADER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed,
     Published, PublishedBatch, PublishedMany,
@@ -181,12 +182,12 @@ pub(crate) async fn publish(
         Body::Lines(lines) => Box::pin(at.lines(lines)).await,
         // Store the batch as it was sent, if that form is smaller and every broker can read it.
         Body::Batch { sent, plain }
-            if sent.bytes().len() < plain.bytes().len() && app.reaches(COMPRESSION_LEVEL) =>
+            if sent.bytes().len() < plain.bytes().len() && app.reaches(Feature::CompressedBatches) =>
         {
             drop(plain);
             at.batch(sent).await
         }
-        Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => {
+        Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(Feature::Compaction) => {
             Err(unavailable(
                 "the batch has no records and only skips offsets, and some brokers cannot store such batches \
              yet: retry when the cluster's upgrade or restart has finished",

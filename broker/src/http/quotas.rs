@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Version, header};
 use http_body_util::BodyExt;
 use pubsub_core::limits::{BODY_BYTES_MAX, BODY_TIMEOUT_MS};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
 /// The error for a rejected request, and whether to close the connection.
@@ -37,7 +37,7 @@ pub(super) fn screen(
         && !route.is_some_and(is_probe)
     {
         let detail = "this broker has reached its limit on client connections; retry later or use another broker";
-        let error = ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000);
+        let error = ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000);
         return Err(Refusal {
             error,
             closes: true,

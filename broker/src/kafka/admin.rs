@@ -20,7 +20,7 @@ use pubsub_core::kafka::cluster::Outcome;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -181,8 +181,8 @@ fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
 /// API uses for a change that cannot be made as requested.
 fn refused(error: &ServiceError, invalid: Code) -> Refused {
     let code = match (error.code(), error.0.status) {
-        (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
-        _ if error.is(ExtendedCode::QuotaExceeded) => Code::PolicyViolation,
+        (ProblemCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
+        _ if error.is(ProblemCode::QuotaExceeded) => Code::PolicyViolation,
         (_, 401 | 403) => Code::TopicAuthorizationFailed,
         (_, 404) => Code::UnknownTopicOrPartition,
         (_, 503 | 504) => Code::RequestTimedOut,

@@ -3,6 +3,8 @@
 
 mod transactional;
 
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 use super::outside::is_early;
 use super::{Begun, Conversation, Kafka, millis, topic_code};
 use crate::service::context::Context;
@@ -20,10 +22,8 @@ use pubsub_core::kafka::{Code, requests};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::{Acks, AppendError, Appended};
 use pubsub_core::quota::Rate;
-use pubsub_core::record::{
-    Batch, KAFKA_LEVEL, KafkaBatchError, LARGE_KAFKA_LEVEL, Producer, check_record_size,
-};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::record::{Batch, KafkaBatchError, Producer, check_record_size};
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -162,7 +162,7 @@ impl Conversation {
             service
                 .topic_to_publish(&self.cx, name)
                 .map_err(|error| match error.code() {
-                    ErrorCode::TopicNotFound => unknown(name, index),
+                    ProblemCode::TopicNotFound => unknown(name, index),
                     _ => failed(&error),
                 })?;
         service.charge(&self.cx, name, Rate::Publish, records.len());
@@ -224,10 +224,9 @@ impl Conversation {
 }
 
 fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
-    let Some(allowed) = topic
+    let Some(allowed) = kafka_settings::allowed_timestamps(&topic
         .entry
-        .config
-        .allowed_timestamps(crate::clock::trusted_ms)
+        .config, crate::clock::trusted_ms)
     else {
         return Ok(());
     };
@@ -282,17 +281,18 @@ impl Kafka {
         if sizes.is_large
             && !self
                 .service
-                .await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2))
+                .await_level(Feature::LargeKafkaBatches, Instant::now() + Duration::from_secs(2))
                 .await
         {
             let why = format!(
                 "the batch is too large: lower batch.size. A batch can have at most {BATCH_RECORDS_MAX} \
                  records and {BATCH_BYTES_MAX} bytes until the cluster enables newer features (feature \
-                 level {LARGE_KAFKA_LEVEL}), about ten minutes after all brokers are upgraded"
+                 level {}), about ten minutes after all brokers are upgraded",
+Feature::LargeKafkaBatches.level()
             );
             return Err(refused(Code::MessageTooLarge, why));
         }
-        if self.service.reaches(KAFKA_LEVEL) {
+        if self.service.reaches(Feature::KafkaBatches) {
             return Ok(sent);
         }
         // Some brokers cannot read Kafka's batch format yet, so convert the batch to Pubsub's.

@@ -17,8 +17,8 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicSettings};
-use pubsub_core::wire::error::{Detail, ErrorCode};
+use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
+use pubsub_core::wire::error::{Detail, ProblemCode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -154,7 +154,7 @@ impl Conversation {
 async fn create(
     service: &Service,
     cx: &Context,
-    (request, extras): (CreateTopicRequest, Extras),
+    (request, extras): (TopicCreation, Extras),
     validate_only: bool,
 ) -> Result<(Option<TopicId>, Arc<TopicEntry>), Refused> {
     let name = request.name.clone();
@@ -183,9 +183,9 @@ async fn create(
         )
     };
     let created = created.map_err(|error| match error.code() {
-        ErrorCode::TopicExists => already(),
-        ErrorCode::ValidationFailed if exists() => already(),
-        ErrorCode::UnknownBroker | ErrorCode::Conflict if is_assigned => {
+        ProblemCode::TopicExists => already(),
+        ProblemCode::ValidationFailed if exists() => already(),
+        ProblemCode::UnknownBroker | ProblemCode::Conflict if is_assigned => {
             (Code::InvalidReplicaAssignment, message(&error))
         }
         _ => refused(&error),
@@ -207,7 +207,7 @@ async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result
         Code::UnknownTopicOrPartition
     };
     let refused = |error: ServiceError| match error.code() {
-        ErrorCode::TopicNotFound => (unknown, message(&error)),
+        ProblemCode::TopicNotFound => (unknown, message(&error)),
         _ => refused(&error),
     };
     if let Some(id) = topic.id {
@@ -253,7 +253,7 @@ async fn alter(
         };
     }
     let change = TopicChange::Alter {
-        settings: TopicSettings::default(),
+        settings: TopicPatch::default(),
         take_ownership: false,
     };
     let change = Change::topic(changeable(name)?, None, change).with(extras);
@@ -281,20 +281,20 @@ fn changeable(name: &str) -> Result<TopicName, Refused> {
 
 fn refused(error: &ServiceError) -> Refused {
     let code = match (error.code(), error.0.status) {
-        _ if error.is(pubsub_core::wire::error::ExtendedCode::QuotaExceeded) => {
+        _ if error.is(pubsub_core::wire::error::ProblemCode::QuotaExceeded) => {
             Code::PolicyViolation
         }
         // The usual message suggests an HTTP request, which does not help a Kafka client.
-        (ErrorCode::TopicNotFound, _) => {
+        (ProblemCode::TopicNotFound, _) => {
             return (
                 Code::UnknownTopicOrPartition,
                 "there is no such topic".to_owned(),
             );
         }
-        (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
+        (ProblemCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
         // The rest of the request was validated earlier, so only the settings can be invalid.
-        (ErrorCode::ValidationFailed, _) => Code::InvalidConfig,
-        (ErrorCode::Conflict, _) => Code::PolicyViolation,
+        (ProblemCode::ValidationFailed, _) => Code::InvalidConfig,
+        (ProblemCode::Conflict, _) => Code::PolicyViolation,
         (_, 401 | 403) => Code::TopicAuthorizationFailed,
         (_, 500..) => Code::RequestTimedOut,
         _ => Code::InvalidRequest,

@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use pubsub_client::peer_tls::TLS_FIRST_BYTE;
-use pubsub_core::wire::error::{ErrorCode, PROBLEM_JSON, Problem};
+use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON, Problem};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -215,8 +215,8 @@ pub(crate) async fn greet(
 
 /// Returns the response to a plain-text request on a port that requires TLS.
 fn only_encrypted() -> Response {
-    let problem = Problem::new(
-        ErrorCode::TlsRequired,
+    let problem = Problem::of(
+        ProblemCode::TlsRequired,
         "this port accepts only TLS connections: use https:// in the address".to_owned(),
     );
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_REQUEST);

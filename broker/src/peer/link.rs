@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode};
 use hyper_rustls::MaybeHttpsStream;
 use hyper_util::rt::TokioIo;
 use pubsub_core::ids::{BrokerId, ClusterId};
-use pubsub_core::wire::link::{Frame, Kind, put, take};
+use pubsub_core::peer::link::{Frame, Kind, put, take};
 use signed::GROUP_BYTES;
 pub(crate) use signed::{Groups, session_of};
 use std::collections::HashMap;

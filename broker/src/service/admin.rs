@@ -4,6 +4,7 @@
 mod commands;
 mod empty;
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{
@@ -11,16 +12,15 @@ use crate::service::error::{
 };
 use crate::service::topics::Topic;
 use commands::{command, repeatable};
-use pubsub_core::access::GRANTS_LEVEL;
-use pubsub_core::backup::BACKUP_LEVEL;
-use pubsub_core::control::image::{BALANCE_LEVEL, GROWN_LEVEL, Image, TENANTS_LEVEL, TopicEntry};
-use pubsub_core::control::{self, EXTRAS_LEVEL, Refusal};
+use pubsub_core::access;
+use pubsub_core::control::image::{Image, TopicEntry};
+use pubsub_core::control::{self, Refusal};
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::{Applied, Change, Request, TopicChange};
-use pubsub_core::record::{LARGE_RECORD_LEVEL, TOPIC_COMPRESSION_LEVEL, raises_record_limit};
-use pubsub_core::wire::admin::CreateTopicRequest;
-use pubsub_core::wire::error::{ErrorCode, FieldError, Problem};
+use pubsub_core::record::{raises_record_limit};
+use pubsub_core::wire::admin::TopicCreation;
+use pubsub_core::wire::error::{ProblemCode, FieldError, Problem};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ impl Service {
     pub(crate) async fn create_topic(
         &self,
         cx: &Context,
-        request: CreateTopicRequest,
+        request: TopicCreation,
         deadline: Instant,
     ) -> ServiceResult<Applied> {
         Ok(self
@@ -86,8 +86,8 @@ impl Service {
         change: &Change,
     ) -> ServiceResult<Option<Arc<TopicEntry>>> {
         self.permit(cx, change)?;
-        if let Some(level) = self.level_for(change) {
-            self.await_level(level, Instant::now() + COMMITTED_WAIT)
+        if let Some(feature) = self.required_feature(change) {
+            self.await_level(feature, Instant::now() + COMMITTED_WAIT)
                 .await;
         }
         let image = self.image().await?;
@@ -190,12 +190,12 @@ impl Service {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(level) = changes
+        if let Some(feature) = changes
             .iter()
-            .filter_map(|change| self.level_for(change))
-            .max()
+            .filter_map(|change| self.required_feature(change))
+            .max_by_key(|feature| feature.level())
         {
-            self.await_level(level, deadline).await;
+            self.await_level(feature, deadline).await;
         }
         let retry_until = if cx.is_forwarded() {
             deadline.min(Instant::now() + FORWARDED_WAIT)
@@ -242,23 +242,23 @@ impl Service {
         }
     }
 
-    /// Returns the feature level to request for a change, or `None` if the initial level is enough.
-    fn level_for(&self, change: &Change) -> Option<u16> {
+    /// Returns the feature that a change needs, or `None` if every cluster can store it.
+    fn required_feature(&self, change: &Change) -> Option<Feature> {
         let (name, change) = match change {
-            Change::Topic { extras, .. } if !extras.is_empty() => return Some(EXTRAS_LEVEL),
+            Change::Topic { extras, .. } if !extras.is_empty() => return Some(Feature::TopicExtras),
             Change::Topic { name, change, .. } => (name, &**change),
-            Change::SetTenant(..) => return Some(TENANTS_LEVEL),
-            Change::RecordBackup(_) => return Some(BACKUP_LEVEL),
+            Change::SetTenant(..) => return Some(Feature::Tenants),
+            Change::RecordBackup(_) => return Some(Feature::Backups),
             Change::DeleteTenant(_) => return None,
-            Change::SetGrant(_, grant) => return Some(grant.level()),
-            Change::SetAccountKeys(_) => return Some(GRANTS_LEVEL),
-            Change::StartRebalance => return Some(BALANCE_LEVEL),
+            Change::SetGrant(_, grant) => return Some(access::required_feature(grant)),
+            Change::SetAccountKeys(_) => return Some(Feature::Grants),
+            Change::StartRebalance => return Some(Feature::Rebalancing),
             Change::ForgetBroker(id) => {
                 return self
                     .broker
                     .image()?
                     .is_drained(*id)
-                    .then_some(BALANCE_LEVEL);
+                    .then_some(Feature::Rebalancing);
             }
             Change::CancelRebalance => return None,
             Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,
@@ -269,14 +269,14 @@ impl Service {
             TopicChange::Create { request, .. }
                 if raises_record_limit(request.max_record_bytes) =>
             {
-                Some(LARGE_RECORD_LEVEL)
+                Some(Feature::LargeRecords)
             }
             TopicChange::Alter { settings, .. }
                 if raises_record_limit(settings.max_record_bytes.flatten()) =>
             {
-                Some(LARGE_RECORD_LEVEL)
+                Some(Feature::LargeRecords)
             }
-            // `BALANCE_LEVEL` lets the image record that a placement is manual. Request that level
+            // `Feature::Rebalancing` lets the image record that a placement is manual. Request that level
             // only if it can be reached immediately. Moving a replica is not worth waiting for the
             // level, or losing the option to roll back an upgrade.
             TopicChange::Reassign(_)
@@ -290,17 +290,17 @@ impl Service {
                 .broker
                 .image()?
                 .can_reach_balance_level()
-                .then_some(BALANCE_LEVEL),
+                .then_some(Feature::Rebalancing),
             TopicChange::Create { request, .. } => {
-                request.compression.map(|_| TOPIC_COMPRESSION_LEVEL)
+                request.compression.map(|_| Feature::TopicCompression)
             }
             TopicChange::Alter { settings, .. } if settings.partitions > partitions() => {
-                Some(GROWN_LEVEL)
+                Some(Feature::GrownTopics)
             }
             TopicChange::Alter { settings, .. } => settings
                 .compression
                 .flatten()
-                .map(|_| TOPIC_COMPRESSION_LEVEL),
+                .map(|_| Feature::TopicCompression),
             _ => None,
         }
     }
@@ -385,7 +385,7 @@ impl Service {
         let image = self
             .image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at)
             .await;
-        image.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
+        image.ok_or_else(|| ServiceError::new(ProblemCode::OutcomeUnknown, detail))
     }
 }
 
@@ -395,7 +395,7 @@ impl Service {
 /// # Errors
 /// 422 for an invalid or reserved name.
 pub(crate) fn creation(
-    request: CreateTopicRequest,
+    request: TopicCreation,
     owner_uid: Option<String>,
     take_ownership: bool,
     place: &str,
@@ -477,14 +477,14 @@ fn is_transient(error: &ServiceError) -> bool {
     error.0.ambiguous == Some(false)
         && matches!(
             error.code(),
-            ErrorCode::Unavailable | ErrorCode::BrokerUnreachable
+            ProblemCode::Unavailable | ProblemCode::BrokerUnreachable
         )
 }
 
 /// Converts an error to `OUTCOME_UNKNOWN`, for use once an attempt may have applied the change. The
 /// failure of a later attempt does not undo an earlier one.
 fn unknown(failed: ServiceError) -> ServiceError {
-    if failed.code() == ErrorCode::OutcomeUnknown {
+    if failed.code() == ProblemCode::OutcomeUnknown {
         return failed;
     }
     let detail = format!(
@@ -492,7 +492,7 @@ fn unknown(failed: ServiceError) -> ServiceError {
          request",
         failed.0.detail
     );
-    ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
 }
 
 pub(crate) fn named(name: String, place: &str) -> ServiceResult<TopicName> {
@@ -553,7 +553,7 @@ mod tests {
             let told = unknown(failed);
             assert_eq!(
                 (told.code(), told.0.status),
-                (ErrorCode::OutcomeUnknown, 504)
+                (ProblemCode::OutcomeUnknown, 504)
             );
             assert_eq!(told.0.ambiguous, Some(true), "{told}");
         }

@@ -5,6 +5,7 @@ pub(crate) mod delayed;
 pub(crate) mod progress;
 pub(crate) mod records;
 
+use pubsub_core::feature::Feature;
 use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -12,11 +13,11 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::levels::refuse_older_brokers;
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
-use pubsub_core::backup::{BACKUP_LEVEL, ImportError};
+use pubsub_core::backup::{ImportError};
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
 /// How long an import waits for the in-sync replicas.
@@ -42,7 +43,7 @@ async fn allow_export(service: &Service) -> ServiceResult<()> {
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));
     }
-    refuse_older_brokers(&image, BACKUP_LEVEL, "export data for a backup")
+    refuse_older_brokers(&image, Feature::Backups, "export data for a backup")
 }
 
 /// Returns the topic of an import.
@@ -50,7 +51,7 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     cx.may_import(name)?;
     service.image().await?;
     service
-        .require_level(BACKUP_LEVEL, "restoring backups")
+        .require_level(Feature::Backups, "restoring backups")
         .await?;
     service.user_topic(cx, name).await
 }
@@ -106,7 +107,7 @@ fn no_leader() -> ServiceError {
 /// Converts a definite not-leader error into an ordinary retryable error, because these routes work
 /// on every broker.
 fn retriable(error: ServiceError) -> ServiceError {
-    if error.code() == ErrorCode::NotLeader && error.0.ambiguous == Some(false) {
+    if error.code() == ProblemCode::NotLeader && error.0.ambiguous == Some(false) {
         no_leader()
     } else {
         error

@@ -5,7 +5,7 @@ use crate::net::connection::Connection;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::quoted;
 use pubsub_core::ids::TopicId;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// The protocol of requests that another broker forwarded.
 pub(crate) const PEER: &str = "peer";
@@ -64,7 +64,7 @@ impl Context {
         change: impl Future<Output = ServiceResult<T>>,
     ) -> ServiceResult<T> {
         change.await.inspect_err(|error| {
-            if error.code() == ErrorCode::Forbidden {
+            if error.code() == ProblemCode::Forbidden {
                 self.audit(action, resource, Some(error));
             }
         })

@@ -9,7 +9,7 @@ use crate::service::topics::Topic;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{INSTANCE_BYTES_MAX, PUBLISH_TIMEOUT_MS_DEFAULT};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -97,7 +97,7 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
 /// Returns the error for a coordinator response of the wrong kind.
 pub(crate) fn unexpected_reply() -> ServiceError {
     ServiceError::new(
-        ErrorCode::Internal,
+        ProblemCode::Internal,
         "the group's coordinator returned an unexpected response",
     )
 }

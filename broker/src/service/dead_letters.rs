@@ -1,5 +1,6 @@
 //! Determines the dead-letter topic of a queue, and authorizes writes to it.
 
+use pubsub_core::describe;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult};
@@ -10,8 +11,8 @@ use pubsub_core::control::image::Image;
 use pubsub_core::group::work::WorkingOn;
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
-use pubsub_core::wire::admin::CreateTopicRequest;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::admin::TopicCreation;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkStatus;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ pub(crate) async fn require_place(
     }
     let working_on = match service.describe_group(group).await {
         Ok(description) => description.working_on,
-        Err(error) if error.code() == ErrorCode::GroupNotFound => vec![],
+        Err(error) if error.code() == ProblemCode::GroupNotFound => vec![],
         Err(error) => return Err(error),
     };
     if working_on
@@ -84,17 +85,11 @@ pub(crate) async fn letters(
 ) -> ServiceResult<Topic> {
     let name = named.map_or_else(|| format!("{}{DEAD_LETTERS}", of.name), ToString::to_string);
     match service.topic(&SYSTEM, &name).await {
-        Err(error) if error.code() == ErrorCode::TopicNotFound => {
+        Err(error) if error.code() == ProblemCode::TopicNotFound => {
             let config = &of.entry.config;
-            let request = CreateTopicRequest {
-                name: name.clone(),
-                partitions: Some(of.partitions()),
-                replication_factor: Some(config.replication_factor),
-                max_record_bytes: config
+            let request = TopicCreation::named(name.clone()).with_partitions(Some(of.partitions())).with_replication_factor(Some(config.replication_factor)).with_max_record_bytes(config
                     .max_record_bytes
-                    .filter(|_| config.allows_large_records()),
-                ..CreateTopicRequest::default()
-            };
+                    .filter(|_| config.allows_large_records()));
             service
                 .create_topic(&SYSTEM, request, Instant::now() + TIMEOUT)
                 .await?;
@@ -155,7 +150,7 @@ pub(crate) fn authorize(
             );
             match may_redirect(&cx, topic.as_str(), group, to) {
                 Ok(()) => return Ok(()),
-                Err(undecided) if undecided.code() == ErrorCode::Unavailable => {
+                Err(undecided) if undecided.code() == ProblemCode::Unavailable => {
                     return Err(undecided);
                 }
                 Err(_) => format!(
@@ -173,7 +168,7 @@ pub(crate) fn authorize(
         "dead letters cannot be written to topic {to}: {reason}; set the group's dead_letter_topic, using a \
          token that is allowed to publish to the topic you choose"
     );
-    Err(ServiceError::new(ErrorCode::Forbidden, detail))
+    Err(ServiceError::new(ProblemCode::Forbidden, detail))
 }
 
 /// Returns a queue's settings and counts, and why its dead letters are blocked; `None` if its topic
@@ -188,7 +183,7 @@ pub(super) fn work_status(
         &image.topics.get(&working_on.topic)?.name,
         &working_on.settings,
     );
-    let mut status = WorkStatus::new(topic.to_string(), working_on);
+    let mut status = describe::work_status(topic.to_string(), working_on);
     let allowed = authorize(
         service,
         topic,
@@ -198,7 +193,7 @@ pub(super) fn work_status(
     );
     status.dead_letter_error = allowed
         .err()
-        .filter(|error| error.code() == ErrorCode::Forbidden)
+        .filter(|error| error.code() == ProblemCode::Forbidden)
         .map(|error| error.0.detail.to_string())
         .or_else(|| over_quota(service, image, working_on));
     Some(status)

@@ -4,6 +4,7 @@
 mod leader;
 pub(crate) mod read;
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
@@ -14,14 +15,14 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use leader::{TASK_WAIT, no_leader, unconfirmed};
 use pubsub_core::delay::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
-use pubsub_core::delay::{CANCEL_LEVEL, Cancelled};
+use pubsub_core::delay::{Cancelled};
 use pubsub_core::ids::{TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, Record};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode, Problem};
-use pubsub_core::wire::link::read_head;
+use pubsub_core::wire::error::{ProblemCode, Problem};
+use pubsub_core::peer::link::read_head;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -82,7 +83,7 @@ impl Service {
     ) -> ServiceResult<PendingPage> {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
-        refuse_older_brokers(&*self.image().await?, CANCEL_LEVEL, "list delayed records")?;
+        refuse_older_brokers(&*self.image().await?, Feature::DelayCancellation, "list delayed records")?;
         let quota_bytes = self
             .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
@@ -197,8 +198,8 @@ impl Service {
             "topic {name} has no pending record with this id: it was delivered or cancelled, its delivery has \
              begun, or the id is wrong"
         );
-        Err(ServiceError::extended(
-            ExtendedCode::DelayedRecordNotFound,
+        Err(ServiceError::new(
+            ProblemCode::DelayedRecordNotFound,
             detail,
         ))
     }
@@ -232,7 +233,7 @@ impl Service {
     }
 
     async fn cancel_matching(&self, topic: TopicId, id: Option<Uuid>) -> ServiceResult<u64> {
-        self.require_level(CANCEL_LEVEL, "cancelling delayed records")
+        self.require_level(Feature::DelayCancellation, "cancelling delayed records")
             .await?;
         let deadline = Instant::now() + CANCEL_WAIT;
         let sources = self.delay_sources().await?.into_iter();
@@ -244,7 +245,7 @@ impl Service {
             None => Ok(cancelled),
             Some(error) if cancelled == 0 => Err(error),
             Some(error) => Err(ServiceError::new(
-                ErrorCode::OutcomeUnknown,
+                ProblemCode::OutcomeUnknown,
                 format!(
                     "{cancelled} record(s) were cancelled, but others may still be pending: {}",
                     error.0.detail
@@ -298,7 +299,7 @@ impl Service {
             Ok(topic) => (0..topic.partitions())
                 .map(|partition| topic.partition(partition))
                 .collect(),
-            Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(Vec::new()),
+            Err(error) if error.code() == ProblemCode::TopicNotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     }
@@ -314,12 +315,12 @@ impl Service {
         loop {
             let error = match self.query_delayed_once(source, topic, query.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(error) if error.code() == ErrorCode::NotLeader => no_leader(),
+                Err(error) if error.code() == ProblemCode::NotLeader => no_leader(),
                 Err(error) => error,
             };
             let may_pass = matches!(
                 error.code(),
-                ErrorCode::Unavailable | ErrorCode::BrokerUnreachable
+                ProblemCode::Unavailable | ProblemCode::BrokerUnreachable
             );
             if !may_pass || Instant::now() >= until {
                 return Err(error);

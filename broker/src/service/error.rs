@@ -8,7 +8,7 @@ use pubsub_core::control::Refusal;
 use pubsub_core::group::GroupError;
 use pubsub_core::ids::{BrokerId, InvalidName, Offset};
 use pubsub_core::partition::AppendError;
-use pubsub_core::wire::error::{Detail, ErrorCode, ExtendedCode, FieldError, Problem};
+use pubsub_core::wire::error::{Detail, ProblemCode, FieldError, Problem};
 
 /// The error of a failed request, ready to be sent as a response. It is boxed because its size
 /// would otherwise also enlarge every successful `Result`.
@@ -28,14 +28,14 @@ pub(crate) type ServiceResult<T> = Result<T, ServiceError>;
 
 impl ServiceError {
     /// Creates an error with a code and a message.
-    pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(code: ProblemCode, detail: impl Into<String>) -> Self {
         let mut detail = detail.into();
         shorten(&mut detail);
-        Self(Box::new(Problem::new(code, detail)))
+        Self(Box::new(Problem::of(code, detail)))
     }
 
     /// Returns whether the error has this code.
-    pub(crate) fn is(&self, code: ExtendedCode) -> bool {
+    pub(crate) fn is(&self, code: ProblemCode) -> bool {
         self.code() == code
     }
 
@@ -55,7 +55,7 @@ impl ServiceError {
             .iter_mut()
             .flat_map(|field| field.loc.iter_mut().chain([&mut field.msg]))
             .for_each(shorten);
-        let mut error = Self::new(ErrorCode::ValidationFailed, "");
+        let mut error = Self::new(ProblemCode::ValidationFailed, "");
         error.0.detail = Detail::Fields(fields);
         error
     }
@@ -105,8 +105,8 @@ impl ServiceError {
     }
 
     /// Returns the code.
-    pub(crate) fn code(&self) -> ErrorCode {
-        self.0.code
+    pub(crate) fn code(&self) -> ProblemCode {
+        self.0.code()
     }
 }
 
@@ -120,7 +120,7 @@ fn shorten(text: &mut String) {
 pub(crate) fn topic_not_found(name: &str) -> ServiceError {
     let given: String = name.chars().take(80).collect();
     ServiceError::new(
-        ErrorCode::TopicNotFound,
+        ProblemCode::TopicNotFound,
         format!(
             "Topic not found: there is no topic {given:?}; create it with POST /admin/topics?name=…"
         ),
@@ -130,7 +130,7 @@ pub(crate) fn topic_not_found(name: &str) -> ServiceError {
 /// Returns the error for a partition that does not exist.
 pub(crate) fn partition_not_found(topic: &str, partition: u32, partitions: usize) -> ServiceError {
     ServiceError::new(
-        ErrorCode::PartitionNotFound,
+        ProblemCode::PartitionNotFound,
         format!(
             "partition {partition} does not exist: topic {topic} has partitions 0 to {}",
             partitions.saturating_sub(1)
@@ -140,7 +140,7 @@ pub(crate) fn partition_not_found(topic: &str, partition: u32, partitions: usize
 
 /// Returns the error for an offset past the end of its partition.
 pub(crate) fn past_the_end(detail: String, partition: u32, log_end: Offset) -> ServiceError {
-    let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(partition);
+    let mut error = ServiceError::new(ProblemCode::OffsetOutOfRange, detail).partition(partition);
     error.0.log_end = Some(log_end);
     error
 }
@@ -148,14 +148,14 @@ pub(crate) fn past_the_end(detail: String, partition: u32, log_end: Offset) -> S
 /// Returns the error for a `group_id` without a `consumer_id`.
 pub(crate) fn consumer_required() -> ServiceError {
     ServiceError::new(
-        ErrorCode::ConsumerRequired,
+        ProblemCode::ConsumerRequired,
         "group_id requires consumer_id: set it to the name of this group member",
     )
 }
 
 /// Returns the error for a request that this broker can't serve right now. Nothing was changed.
 pub(crate) fn unavailable(detail: impl Into<String>) -> ServiceError {
-    ServiceError::new(ErrorCode::Unavailable, detail).retry_after_ms(500)
+    ServiceError::new(ProblemCode::Unavailable, detail).retry_after_ms(500)
 }
 
 /// Returns the error for an invalid name at the location `loc` in the request.
@@ -167,7 +167,7 @@ pub(crate) fn invalid_name(error: &InvalidName, loc: &[&str]) -> ServiceError {
 pub(crate) fn key_reused() -> ServiceError {
     let detail = "this Idempotency-Key was already used for a request with different records, partition or \
         delay, and nothing was written: use a new key for each new request";
-    ServiceError::extended(ExtendedCode::IdempotencyKeyReused, detail)
+    ServiceError::new(ProblemCode::IdempotencyKeyReused, detail)
 }
 
 /// Converts the error of an append.
@@ -176,18 +176,18 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
     match error {
         AppendError::NotLeader { leader } => {
             let detail = "the partition's leader is changing and nothing was written; try again";
-            ServiceError::new(ErrorCode::NotLeader, detail).leader(*leader, None).retry_after_ms(200)
+            ServiceError::new(ProblemCode::NotLeader, detail).leader(*leader, None).retry_after_ms(200)
         }
         AppendError::NotEnoughReplicas { .. } => {
             let detail = format!(
                 "{text}; nothing was written; wait until more replicas are in sync, or lower the \
                     topic's min_isr"
             );
-            ServiceError::new(ErrorCode::NotEnoughReplicas, detail).retry_after_ms(1_000)
+            ServiceError::new(ProblemCode::NotEnoughReplicas, detail).retry_after_ms(1_000)
         }
         AppendError::UnexpectedEnd { log_end } => {
             let mut refused =
-                ServiceError::new(ErrorCode::UnexpectedEnd, format!("{text}; nothing was written"));
+                ServiceError::new(ProblemCode::UnexpectedEnd, format!("{text}; nothing was written"));
             refused.0.log_end = Some(*log_end);
             refused
         }
@@ -196,7 +196,7 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
                 "{text}; nothing was written; first send the records with the sequence \
                 numbers that this producer skipped"
             );
-            let mut refused = ServiceError::new(ErrorCode::OutOfOrder, detail);
+            let mut refused = ServiceError::new(ProblemCode::OutOfOrder, detail);
             refused.0.next_sequence = Some(*expected);
             refused
         }
@@ -205,31 +205,31 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
                 "{text}; nothing was written; stop this producer, or restart it with a \
                 higher epoch"
             );
-            ServiceError::new(ErrorCode::ProducerFenced, detail)
+            ServiceError::new(ProblemCode::ProducerFenced, detail)
         }
         AppendError::NotInTransaction => {
-            ServiceError::new(ErrorCode::Conflict, format!("{text}; nothing was written"))
+            ServiceError::new(ProblemCode::Conflict, format!("{text}; nothing was written"))
         }
-        AppendError::Duplicate => ServiceError::new(ErrorCode::DuplicateSequence, text),
+        AppendError::Duplicate => ServiceError::new(ProblemCode::DuplicateSequence, text),
         AppendError::KeyReused => key_reused(),
         AppendError::Repartitioned => unavailable(format!("{text}; nothing was written; try again")),
         AppendError::StorageFull => {
             let detail = "the leader's storage is full and nothing was written; free disk space on that \
                 broker, or enlarge its volume";
-            ServiceError::new(ErrorCode::StorageFull, detail)
+            ServiceError::new(ProblemCode::StorageFull, detail)
         }
-        AppendError::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
-        AppendError::TimedOut => ServiceError::new(ErrorCode::CommitTimeout, text),
+        AppendError::Unknown => ServiceError::new(ProblemCode::OutcomeUnknown, text),
+        AppendError::TimedOut => ServiceError::new(ProblemCode::CommitTimeout, text),
         AppendError::Overloaded => {
             let detail = format!("{text}; nothing was written; slow down");
-            ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
+            ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000)
         }
         AppendError::TooManyDelayed => {
             let detail = format!(
                 "{text}; nothing was written; retry when some of the waiting delayed records have \
                     become due"
             );
-            ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(10_000)
+            ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(10_000)
         }
     }
     .partition(partition)
@@ -244,23 +244,19 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
                 again",
         )
         .leader(*controller, None),
-        Refusal::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
+        Refusal::Unknown => ServiceError::new(ProblemCode::OutcomeUnknown, text),
         Refusal::TopicExists { name, .. } => {
-            let mut error = ServiceError::new(ErrorCode::TopicExists, "");
+            let mut error = ServiceError::new(ProblemCode::TopicExists, "");
             let (topic, message) = (
                 name.to_string(),
                 format!("{text}; change it with PATCH /admin/topics/{name}"),
             );
-            error.0.detail = Detail::Topic {
-                error: ErrorCode::TopicExists,
-                topic,
-                message,
-            };
+            error.0.detail = Detail::topic_exists(topic, message);
             error
         }
         Refusal::TopicOwned { name, owner } => {
             let mut error = ServiceError::new(
-                ErrorCode::TopicOwned,
+                ProblemCode::TopicOwned,
                 format!(
                     "{text}; topic {name} is managed by its owner, such as a Kubernetes resource (see the \
                      owner field of this error). Change the topic through that owner, or pass \
@@ -271,17 +267,17 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
             error
         }
         Refusal::LeadersMoved { .. } | Refusal::NotYet { .. } => unavailable(text),
-        Refusal::Overloaded => ServiceError::new(ErrorCode::Overloaded, text).retry_after_ms(1_000),
+        Refusal::Overloaded => ServiceError::new(ProblemCode::Overloaded, text).retry_after_ms(1_000),
         Refusal::TopicNotFound { name } => topic_not_found(name.as_str()),
         Refusal::BrokerNotFound { broker } => {
             let detail = format!(
                 "Unknown broker_id {broker}: no such broker is registered; see GET /admin/brokers"
             );
-            ServiceError::new(ErrorCode::UnknownBroker, detail)
+            ServiceError::new(ProblemCode::UnknownBroker, detail)
         }
-        Refusal::TooFewBrokers { .. } => ServiceError::new(ErrorCode::TooFewBrokers, text),
-        Refusal::Conflict { .. } => ServiceError::new(ErrorCode::Conflict, text),
-        Refusal::QuotaExceeded { .. } => ServiceError::extended(ExtendedCode::QuotaExceeded, text),
+        Refusal::TooFewBrokers { .. } => ServiceError::new(ProblemCode::TooFewBrokers, text),
+        Refusal::Conflict { .. } => ServiceError::new(ProblemCode::Conflict, text),
+        Refusal::QuotaExceeded { .. } => ServiceError::new(ProblemCode::QuotaExceeded, text),
         Refusal::Invalid { .. } => ServiceError::field("value_error", &["body"], text),
     }
 }
@@ -295,19 +291,19 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
                 "Group already has an active consumer: {text}; set standby to true to wait for a \
                     free partition, or retry later"
             );
-            ServiceError::new(ErrorCode::GroupBusy, detail).retry_after_ms(1_000)
+            ServiceError::new(ProblemCode::GroupBusy, detail).retry_after_ms(1_000)
         }
-        GroupError::Full => ServiceError::new(ErrorCode::GroupBusy, text).retry_after_ms(1_000),
+        GroupError::Full => ServiceError::new(ProblemCode::GroupBusy, text).retry_after_ms(1_000),
         GroupError::Fenced
         | GroupError::UnknownMember
         | GroupError::Rebalancing
         | GroupError::StaleEpoch => ServiceError::new(
-            ErrorCode::MemberFenced,
+            ProblemCode::MemberFenced,
             format!("{text}; poll or subscribe again"),
         ),
         GroupError::TakenOver => {
             let detail = format!("{text}: stop this consumer, or use another consumer_id");
-            let mut refused = ServiceError::new(ErrorCode::MemberFenced, detail);
+            let mut refused = ServiceError::new(ProblemCode::MemberFenced, detail);
             refused.0.taken_over = Some(true);
             refused
         }
@@ -316,11 +312,11 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
                 "{text}, so your commit did not replace the committed offset; if you meant to move the \
                  committed offset back, repeat your commit"
             );
-            ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+            ServiceError::new(ProblemCode::OutcomeUnknown, detail)
         }
-        GroupError::NotFound => ServiceError::new(ErrorCode::GroupNotFound, text),
+        GroupError::NotFound => ServiceError::new(ProblemCode::GroupNotFound, text),
         GroupError::NotEmpty => {
-            ServiceError::new(ErrorCode::GroupNotEmpty, format!("{text}; stop them first"))
+            ServiceError::new(ProblemCode::GroupNotEmpty, format!("{text}; stop them first"))
         }
         GroupError::ConsumerRequired => consumer_required(),
         GroupError::Polls
@@ -330,9 +326,9 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
         | GroupError::ClientAssigned
         | GroupError::InconsistentProtocol
         | GroupError::Transaction { .. }
-        | GroupError::InstanceInUse => ServiceError::new(ErrorCode::Conflict, text),
+        | GroupError::InstanceInUse => ServiceError::new(ProblemCode::Conflict, text),
         GroupError::Unavailable => unavailable(text),
-        GroupError::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
+        GroupError::Unknown => ServiceError::new(ProblemCode::OutcomeUnknown, text),
     }
 }
 
@@ -343,7 +339,7 @@ pub(crate) fn internal(
 ) -> ServiceError {
     tracing::error!(what, cause, "request failed");
     ServiceError::new(
-        ErrorCode::Internal,
+        ProblemCode::Internal,
         format!(
             "internal error: the broker could not {what}; the \
         broker's log output has the cause"
@@ -367,14 +363,14 @@ pub(crate) fn unreadable(error: &StoreError) -> ServiceError {
         "the batch at offset {base_offset} is corrupt on this broker ({detail}); it is repaired automatically if another replica \
          has an intact copy; otherwise see 'A record is corrupt' in the runbook"
     );
-    ServiceError::new(ErrorCode::CorruptRecord, text).partition(partition.partition)
+    ServiceError::new(ProblemCode::CorruptRecord, text).partition(partition.partition)
 }
 
 impl From<Denied> for ServiceError {
     fn from(denied: Denied) -> Self {
         match denied {
-            Denied::Unknown(why) => Self::new(ErrorCode::Unauthenticated, why),
-            Denied::Forbidden(why) => Self::new(ErrorCode::Forbidden, why),
+            Denied::Unknown(why) => Self::new(ProblemCode::Unauthenticated, why),
+            Denied::Forbidden(why) => Self::new(ProblemCode::Forbidden, why),
             Denied::Undecided | Denied::KeyPending(_) => unavailable(denied.to_string()),
         }
     }
@@ -384,19 +380,19 @@ impl From<Denied> for ServiceError {
 pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     match error {
         LinkError::Older => ServiceError::new(
-            ErrorCode::BrokerUnreachable,
+            ProblemCode::BrokerUnreachable,
             format!(
                 "broker {to} runs an older release, which cannot serve this request; nothing was changed"
             ),
         )
         .retry_after_ms(500),
         LinkError::NotSent => ServiceError::new(
-            ErrorCode::BrokerUnreachable,
+            ProblemCode::BrokerUnreachable,
             format!("no connection to broker {to}; nothing was changed"),
         )
         .retry_after_ms(500),
         LinkError::NoAnswer => ServiceError::new(
-            ErrorCode::OutcomeUnknown,
+            ProblemCode::OutcomeUnknown,
             format!("no response from broker {to}; the request may or may not take effect"),
         ),
     }
@@ -421,7 +417,7 @@ mod tests {
         let error = unanswered_write(BrokerId(2), LinkError::NotSent);
         assert_eq!(
             (error.code(), error.0.ambiguous),
-            (ErrorCode::BrokerUnreachable, Some(false))
+            (ProblemCode::BrokerUnreachable, Some(false))
         );
     }
 
@@ -430,7 +426,7 @@ mod tests {
         let error = unanswered_write(BrokerId(2), LinkError::NoAnswer);
         assert_eq!(
             (error.code(), error.0.ambiguous),
-            (ErrorCode::OutcomeUnknown, Some(true))
+            (ProblemCode::OutcomeUnknown, Some(true))
         );
     }
 }

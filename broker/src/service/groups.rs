@@ -21,7 +21,7 @@ use pubsub_core::wire::client::{
     BrokerAddress, CommitRequest, Committed, SubscribeRequest, Subscribed, SubscribedPartition,
     UnsubscribeRequest, Unsubscribed,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// Joins a group, or looks up the offsets of a consumer.
 pub(crate) async fn subscribe(
@@ -136,7 +136,7 @@ pub(crate) async fn commit(
         .transpose()?;
     if offset < -1 {
         let detail = "invalid offset: use the offset of the last processed record, or -1 for none";
-        return Err(ServiceError::new(ErrorCode::InvalidOffset, detail));
+        return Err(ServiceError::new(ProblemCode::InvalidOffset, detail));
     }
     let topic = service.topic(cx, &request.topic).await?;
     let tp = topic.partition_or_only(request.partition, "body")?;
@@ -363,7 +363,7 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
                     cx.principal.may_reset(entry.name.as_str())?;
                 }
             }
-            Err(error) if error.code() == ErrorCode::GroupNotFound => {}
+            Err(error) if error.code() == ProblemCode::GroupNotFound => {}
             Err(error) => return Err(error),
         }
         service

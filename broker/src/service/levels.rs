@@ -1,11 +1,11 @@
 //! Features that must wait until every broker supports them.
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult};
-use pubsub_core::control::QUEUES_LEVEL;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ impl Service {
             "the cluster does not support {description} yet (feature level {level}): all brokers must be running and \
              upgraded, the last one at least ten minutes ago"
         );
-        Err(ServiceError::new(ErrorCode::Unsupported, detail))
+        Err(ServiceError::new(ProblemCode::Unsupported, detail))
     }
 
     /// Requires the feature level for work queues and delayed records, whose state older brokers
@@ -50,7 +50,7 @@ impl Service {
     /// # Errors
     /// See [`Service::require_level`].
     pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
-        self.require_level(QUEUES_LEVEL, "work queues and delays")
+        self.require_level(Feature::Queues, "work queues and delays")
             .await
     }
 }
@@ -65,7 +65,7 @@ pub(super) fn refuse_older_brokers(image: &Image, feature: Feature, action: &str
         return Ok(());
     };
     let detail = format!("broker {id} is too old to {action}: upgrade it to 0.3.0 or later");
-    Err(ServiceError::new(ErrorCode::Unsupported, detail))
+    Err(ServiceError::new(ProblemCode::Unsupported, detail))
 }
 
 /// Returns a running broker that does not support a feature.

@@ -3,6 +3,7 @@
 //! A key can be in any partition, so each leader is asked to locate its newest record of the key.
 //! Only the newest of those is then read, so no memory is reserved while waiting for the leaders.
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
@@ -12,12 +13,12 @@ use crate::store::{IndexError, StoreError};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicPartition};
-use pubsub_core::lookup::{LOOKUP_LEVEL, Located, check_key};
+use pubsub_core::lookup::{Located, check_key};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, FRAME_BYTES, HEADER_BYTES};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl Service {
         cx.may_consume(name, None)?;
         check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
         let mut topic = self.compacted_topic(cx, name).await?;
-        self.require_level(LOOKUP_LEVEL, "key lookups").await?;
+        self.require_level(Feature::KeyLookup, "key lookups").await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
         let (key, until) = (Arc::<[u8]>::from(key), Instant::now() + RETRY_FOR);
@@ -81,7 +82,7 @@ impl Service {
         found.ok_or_else(|| {
             let detail =
                 format!("topic {name} has no record with this key, or the key was deleted");
-            ServiceError::extended(ExtendedCode::KeyNotFound, detail)
+            ServiceError::new(ProblemCode::KeyNotFound, detail)
         })
     }
 
@@ -92,7 +93,7 @@ impl Service {
                 "topic {name} is not compacted, so its keys cannot be looked up; its setting `compact` enables \
                  lookups, and deletes all but the newest record of each key"
             );
-            return Err(ServiceError::new(ErrorCode::Conflict, detail));
+            return Err(ServiceError::new(ProblemCode::Conflict, detail));
         }
         Ok(topic)
     }
@@ -293,7 +294,7 @@ impl Service {
 }
 
 fn is_transient(error: &ServiceError) -> bool {
-    error.0.status == 503 && error.code() != ErrorCode::Overloaded
+    error.0.status == 503 && error.code() != ProblemCode::Overloaded
 }
 
 fn no_leader(partition: u32) -> ServiceError {

@@ -7,6 +7,7 @@ mod subscribers;
 
 pub(crate) use subscribers::whole_names;
 
+use pubsub_core::feature::Feature;
 use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
@@ -18,14 +19,11 @@ use pubsub_core::group::classic::{
     Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed,
 };
 use pubsub_core::group::coordinator::partition_of;
-use pubsub_core::group::kafka::{
-    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome,
-    Subscriptions,
-};
+use pubsub_core::group::kafka::{Annotation, Join, OFFSET_METADATA_BYTES_MAX, Operation, Outcome, Subscriptions};
 use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// The reason why a member's request was rejected.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -126,13 +124,13 @@ impl Service {
 
     /// Returns whether coordinators understand [`Operation`]s, profiles and annotations.
     pub(crate) fn has_kafka_groups(&self) -> bool {
-        self.reaches(KAFKA_GROUPS_LEVEL)
+        self.reaches(Feature::KafkaGroups)
     }
 
     /// Like [`Service::has_kafka_groups`], but waits briefly for the feature level, which a new
     /// cluster has yet to reach.
     pub(crate) async fn await_kafka_groups(&self) -> bool {
-        self.await_level(KAFKA_GROUPS_LEVEL, coordinator_deadline())
+        self.await_level(Feature::KafkaGroups, coordinator_deadline())
             .await
     }
 
@@ -168,8 +166,8 @@ impl Service {
     fn subscribed_topic(&self, cx: &Context, name: &str) -> Result<Option<Topic>, Refused> {
         match self.topic_to_read(cx, name) {
             Ok(topic) => Ok(Some(topic)),
-            Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(None),
-            Err(error) if error.code() == ErrorCode::Unavailable => {
+            Err(error) if error.code() == ProblemCode::TopicNotFound => Ok(None),
+            Err(error) if error.code() == ProblemCode::Unavailable => {
                 Err(GroupError::Unavailable.into())
             }
             Err(error) => Err(Refused::Topic(error)),
@@ -357,7 +355,7 @@ impl Service {
 /// `Unavailable` instead, because clients give up after an authorization error.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
     |error| {
-        if error.code() == ErrorCode::Unavailable {
+        if error.code() == ProblemCode::Unavailable {
             GroupError::Unavailable.into()
         } else {
             refusal

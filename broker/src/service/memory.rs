@@ -11,7 +11,7 @@ use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::memory::{
     LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -243,7 +243,7 @@ fn priority(connection: Option<&Connection>) -> Priority {
 /// Returns the error for a response for which no memory is available.
 pub(crate) fn no_memory() -> ServiceError {
     let detail = "this broker's memory for responses is used up by other readers; retry later or use another broker";
-    ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
+    ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
 /// The memory of a response, released when dropped. The default, for a response without records,

@@ -1,5 +1,6 @@
 //! Resolves a reader's start position (a keyword, an offset or a time) to an offset.
 
+use pubsub_core::feature::Feature;
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
@@ -10,9 +11,8 @@ use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::partition::Epochs;
 use pubsub_core::peer::{Request, Start};
-use pubsub_core::record::LARGE_KAFKA_LEVEL;
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
-use pubsub_core::wire::internal::PartitionEnds;
+use pubsub_core::peer::messages::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use std::ops::Range;
 use std::time::Duration;
@@ -262,7 +262,7 @@ impl Service {
             .await;
         match (found, query) {
             // A leader that runs 0.2.0 can only search by the time of the append.
-            (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(LARGE_KAFKA_LEVEL) => {
+            (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(Feature::LargeKafkaBatches) => {
                 let offset = self
                     .offset_at(view.leader, at, Start::Timestamp(timestamp_ms))
                     .await?;

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{PEER_RESPONSE_BYTES_MAX, POLL_BYTES_MAX};
 use pubsub_core::peer::{Fetch, FetchedPartition, Request};
-use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::link::write_head;
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::peer::link::write_head;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ impl Service {
                 .and_then(|response| match response.len() {
                     ..=PEER_RESPONSE_BYTES_MAX => Ok(response),
                     _ => Err(ServiceError::new(
-                        ErrorCode::Internal,
+                        ProblemCode::Internal,
                         "your request was forwarded to another broker, \
                 whose response is too large to send between brokers",
                     )),

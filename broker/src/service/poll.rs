@@ -13,7 +13,7 @@ use futures::TryFutureExt;
 use pubsub_core::group::{GroupError, GroupReply, Reader};
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -198,7 +198,7 @@ impl Poll<'_> {
                 Err(error)
                     if matches!(
                         error.code(),
-                        ErrorCode::Unavailable | ErrorCode::OutcomeUnknown
+                        ProblemCode::Unavailable | ProblemCode::OutcomeUnknown
                     ) =>
                 {
                     None

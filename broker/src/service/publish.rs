@@ -15,8 +15,8 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended};
 use pubsub_core::record::Batch;
-use pubsub_core::wire::error::{Detail, ErrorCode};
-use pubsub_core::wire::link::AppendRequest;
+use pubsub_core::wire::error::{Detail, ProblemCode};
+use pubsub_core::peer::link::AppendRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -146,16 +146,16 @@ impl Append<'_> {
             };
             perhaps |= unsure;
             let retry_for = match (code, self.cx.is_forwarded()) {
-                (ErrorCode::NotEnoughReplicas, _) => REPLICAS_WAIT,
+                (ProblemCode::NotEnoughReplicas, _) => REPLICAS_WAIT,
                 (_, true) => FORWARDED_WAIT,
-                (ErrorCode::StorageFull, false) => FULL_LEADER_WAIT,
+                (ProblemCode::StorageFull, false) => FULL_LEADER_WAIT,
                 (_, false) => Duration::MAX,
             };
             let left = self.deadline.saturating_duration_since(Instant::now());
             let again = worth_retrying(
                 &refused,
                 is_repeatable(&batch, started.elapsed() + RETRY_PAUSE),
-            ) || (code == ErrorCode::StorageFull
+            ) || (code == ProblemCode::StorageFull
                 && self.has_follower_with_space(&image, tp));
             if !again
                 || is_cut_off
@@ -229,7 +229,7 @@ impl Append<'_> {
             }
             () = self.replaced(tp, leader) => {
                 let detail = format!("broker {leader} was replaced as leader before it responded; the records may or may not be stored");
-                Err(ServiceError::new(ErrorCode::OutcomeUnknown, detail).partition(tp.partition))
+                Err(ServiceError::new(ProblemCode::OutcomeUnknown, detail).partition(tp.partition))
             }
         }
     }
@@ -320,7 +320,7 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     let text = format!("{why}; {rest}: {}", error.0.detail);
     if error.0.status == 503 && !unsure {
         let partition = error.0.partition;
-        let told = ServiceError::new(ErrorCode::OutcomeUnknown, text);
+        let told = ServiceError::new(ProblemCode::OutcomeUnknown, text);
         return partition.into_iter().fold(told, ServiceError::partition);
     }
     let mut told = error.perhaps_done();
@@ -333,14 +333,14 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
 fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
     let passing = matches!(
         refused.code(),
-        ErrorCode::NotLeader
-            | ErrorCode::NotEnoughReplicas
-            | ErrorCode::Unavailable
-            | ErrorCode::BrokerUnreachable
+        ProblemCode::NotLeader
+            | ProblemCode::NotEnoughReplicas
+            | ProblemCode::Unavailable
+            | ProblemCode::BrokerUnreachable
     );
     match refused.0.ambiguous {
         Some(false) => passing,
-        Some(true) | None => idempotent && (passing || refused.code() == ErrorCode::OutcomeUnknown),
+        Some(true) | None => idempotent && (passing || refused.code() == ProblemCode::OutcomeUnknown),
     }
 }
 
@@ -450,7 +450,7 @@ mod tests {
         );
         assert_eq!(
             (full.code(), full.0.ambiguous),
-            (ErrorCode::StorageFull, Some(true)),
+            (ProblemCode::StorageFull, Some(true)),
             "{full}"
         );
         let late = partly(
@@ -459,7 +459,7 @@ mod tests {
         );
         assert_eq!(
             (late.code(), late.0.ambiguous),
-            (ErrorCode::CommitTimeout, Some(true)),
+            (ProblemCode::CommitTimeout, Some(true)),
             "{late}"
         );
         for told in [told, full, late] {

@@ -1,5 +1,7 @@
 //! Deleting the oldest records of partitions on request.
 
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, past_the_end, refusal, unavailable};
@@ -9,9 +11,9 @@ use futures::{StreamExt, TryStreamExt};
 use pubsub_core::control::check_owner;
 use pubsub_core::group::GroupRequest;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::partition::{PURGE_LEVEL, ReplicaView, Role};
+use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::{Request, Start};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use pubsub_core::wire::purge::{PurgeRequest, Purged};
 use std::time::Duration;
@@ -44,7 +46,7 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
         let topic = self.topic_to_manage(cx, name, ACTION).await?;
-        let allowed = match topic.entry.config.is_only_compacted() {
+        let allowed = match kafka_settings::is_only_compacted(&topic.entry.config) {
             true => Err(only_compacted(&topic)),
             false => self.allow_purge().await,
         };
@@ -197,7 +199,7 @@ impl Service {
     }
 
     async fn allow_purge(&self) -> ServiceResult<()> {
-        self.require_level(PURGE_LEVEL, "deleting records on request")
+        self.require_level(Feature::Purge, "deleting records on request")
             .await
     }
 
@@ -326,7 +328,7 @@ fn only_compacted(topic: &Topic) -> ServiceError {
         "topic {} is compacted and has no retention, so its records cannot be deleted by offset",
         topic.name
     );
-    ServiceError::new(ErrorCode::Conflict, detail)
+    ServiceError::new(ProblemCode::Conflict, detail)
 }
 
 fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceError {
@@ -340,7 +342,7 @@ fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceE
         purged + failed,
         error.0.detail
     );
-    ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
 }
 
 fn no_leader(partition: TopicPartition) -> ServiceError {
@@ -350,5 +352,5 @@ fn no_leader(partition: TopicPartition) -> ServiceError {
 
 fn unconfirmed() -> ServiceError {
     let detail = "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
-    ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
 }

@@ -20,7 +20,7 @@ use pubsub_core::limits::{
     WORK_REASON_BYTES_MAX, WORK_WAIT_MS_MAX,
 };
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{AckRequest, Acked, TakeRequest};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -71,7 +71,7 @@ pub(crate) async fn take(
     )?;
     let timeout_ms = within("timeout_ms", request.timeout_ms, (0, POLL_TIMEOUT_MS_MAX))?;
     let topic = match service.user_topic(cx, &request.topic).await {
-        Err(error) if error.code() == ErrorCode::TopicNotFound => {
+        Err(error) if error.code() == ProblemCode::TopicNotFound => {
             expected(service, &request.topic, error).await?
         }
         found => found?,
@@ -163,7 +163,7 @@ pub(crate) async fn ack(
              receipts were applied. A receipt expires when its record is redelivered or dead-lettered, the \
              group is reset, or the topic is recreated"
         );
-        let mut error = ServiceError::new(ErrorCode::ReceiptExpired, detail);
+        let mut error = ServiceError::new(ProblemCode::ReceiptExpired, detail);
         error.0.refused = worked.refused.iter().map(Receipt::to_string).collect();
         return Err(error);
     }

@@ -15,7 +15,7 @@ use crate::service::topics::Topic;
 use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::quota::{EXCHANGE_MS, Exceeded, Ledger, Quota, Rate};
-use pubsub_core::wire::error::ExtendedCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -115,7 +115,7 @@ impl Accounts<'_> {
     fn refuse(&mut self, exceeded: &Exceeded) -> ServiceError {
         self.ledger.count_throttled(exceeded);
         let limited = |advice, ms| {
-            ServiceError::extended(ExtendedCode::RateLimited, format!("{exceeded}; {advice}"))
+            ServiceError::new(ProblemCode::RateLimited, format!("{exceeded}; {advice}"))
                 .retry_after_ms(ms)
         };
         match exceeded.quota {
@@ -130,7 +130,7 @@ impl Accounts<'_> {
                 let advice =
                     "delete records or topics, shorten their retention, or have the quota raised";
                 let detail = format!("{exceeded}; nothing was written; {advice}");
-                ServiceError::extended(ExtendedCode::QuotaExceeded, detail)
+                ServiceError::new(ProblemCode::QuotaExceeded, detail)
             }
         }
     }

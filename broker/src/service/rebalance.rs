@@ -1,10 +1,11 @@
 //! Computes a rebalance plan, and collects the partition sizes that it needs.
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
 use futures::future::join_all;
-use pubsub_core::control::image::{BALANCE_LEVEL, Image};
+use pubsub_core::control::image::{Image};
 use pubsub_core::control::rebalance::{self, Sizes};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::peer::Request;
@@ -52,7 +53,7 @@ impl Service {
         let others = image.brokers.iter().filter(|(id, entry)| {
             // Skip brokers of an older release, which would close the link on receiving this
             // request.
-            **id != self.id && image.is_alive(**id) && entry.versions.1 >= BALANCE_LEVEL
+            **id != self.id && image.is_alive(**id) && entry.supports(Feature::Rebalancing)
         });
         let request = Request::ReplicaSizes;
         let asked = others.map(|(id, _)| {

@@ -5,16 +5,17 @@ pub(crate) mod list;
 mod publish;
 mod source;
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use cursor::Position;
-use pubsub_core::group::redrive::{Letter, Marks, Operation, Outcome, Plan, REDRIVE_LEVEL};
+use pubsub_core::group::redrive::{Letter, Marks, Operation, Outcome, Plan};
 use pubsub_core::ids::{GroupId, Offset};
 use pubsub_core::limits::{REDRIVE_RANGES_MAX, REDRIVE_STEP_LETTERS};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::redrive::{RedriveRequest, Redriven, SkippedDeadLetter};
 use source::{Budget, Located, Source, locate};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +52,7 @@ pub(crate) async fn redrive(
     });
     task.await.unwrap_or_else(|_| {
         Err(ServiceError::new(
-            ErrorCode::OutcomeUnknown,
+            ProblemCode::OutcomeUnknown,
             "the redrive was interrupted; repeat the request",
         ))
     })
@@ -148,10 +149,10 @@ async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
              dead letters from the dead-letter topic instead",
             topic.name
         );
-        return Err(ServiceError::new(ErrorCode::Conflict, detail));
+        return Err(ServiceError::new(ProblemCode::Conflict, detail));
     }
     service
-        .require_level(REDRIVE_LEVEL, "redriving dead letters")
+        .require_level(Feature::Redrive, "redriving dead letters")
         .await
 }
 
@@ -174,7 +175,7 @@ pub(super) fn too_many_ranges() -> ServiceError {
         "the redriven dead letters of a queue can form at most {REDRIVE_RANGES_MAX} separate ranges: redrive all \
          dead letters, or purge old ones from the dead-letter topic"
     );
-    ServiceError::new(ErrorCode::Conflict, detail)
+    ServiceError::new(ProblemCode::Conflict, detail)
 }
 
 /// The state of one redrive request.

@@ -19,7 +19,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{GROUP_SESSION_MS, PUBLISH_TIMEOUT_MS_DEFAULT};
 use pubsub_core::peer::Start;
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -348,7 +348,7 @@ impl Follower {
             ..Reading::of(&self.service, &self.topic, &self.cx)
         };
         match reading.pages(cursors, until).await {
-            Err(error) if error.is(ExtendedCode::RateLimited) => {
+            Err(error) if error.is(ProblemCode::RateLimited) => {
                 self.pause(until).await;
                 Ok(Filled::default())
             }
@@ -372,10 +372,10 @@ impl Follower {
 /// partition gets a new leader, a broker comes back, or memory is freed.
 fn passes(error: &ServiceError) -> bool {
     [
-        ErrorCode::Unavailable,
-        ErrorCode::BrokerUnreachable,
-        ErrorCode::NotLeader,
-        ErrorCode::Overloaded,
+        ProblemCode::Unavailable,
+        ProblemCode::BrokerUnreachable,
+        ProblemCode::NotLeader,
+        ProblemCode::Overloaded,
     ]
     .contains(&error.code())
 }

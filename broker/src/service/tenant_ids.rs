@@ -12,7 +12,7 @@ use pubsub_core::tenancy::{
     RESERVED_CONSUMERS, inherit_offsets, is_publish_of, lacks_offsets, scoped_batch,
     scoped_consumer, tagged_publish, tenant_of_reader,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use uuid::Uuid;
 
 impl Context {
@@ -46,7 +46,7 @@ impl Context {
         let detail = format!(
             "this id is not from a delayed publish of the caller's tenant: cancelling it needs `manage` on topic {topic}"
         );
-        Err(ServiceError::new(ErrorCode::Forbidden, detail))
+        Err(ServiceError::new(ProblemCode::Forbidden, detail))
     }
 
     /// Sends a join or a commit through `ask`. A request without a group is scoped to the offsets
@@ -126,7 +126,7 @@ impl Context {
             Some(_) => {
                 let detail =
                     "importing the consumer offsets of another tenant needs `manage` on all topics";
-                return Err(ServiceError::new(ErrorCode::Forbidden, detail));
+                return Err(ServiceError::new(ProblemCode::Forbidden, detail));
             }
             None => progress.consumer_id = self.own_consumer(&reader)?.or(progress.consumer_id),
         }

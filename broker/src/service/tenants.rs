@@ -5,7 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::{Action, What, quoted};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::error::{ProblemCode};
 use pubsub_core::wire::tenants::{Members, Tenant, TenantDescription};
 
 impl Service {
@@ -95,13 +95,13 @@ impl Service {
             "topic {name} belongs to a tenant, so choosing its brokers needs `manage` on all topics: let the \
              cluster place it, or ask an administrator"
         );
-        Err(ServiceError::new(ErrorCode::Forbidden, detail))
+        Err(ServiceError::new(ProblemCode::Forbidden, detail))
     }
 }
 
 pub(super) fn tenant_not_found(name: &str) -> ServiceError {
-    ServiceError::extended(
-        ExtendedCode::TenantNotFound,
+    ServiceError::new(
+        ProblemCode::TenantNotFound,
         format!("there is no tenant {:?}", quoted(name)),
     )
 }

@@ -13,7 +13,7 @@ use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::dedup::Layout;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::peer::Request;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,7 +173,7 @@ impl Service {
             let detail = format!(
                 "topic {name} is internal, and this request is not supported for internal topics"
             );
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
+            return Err(ServiceError::new(ProblemCode::Unsupported, detail));
         }
         Ok(topic)
     }
@@ -203,7 +203,7 @@ impl Service {
             let described = self
                 .query_peer::<IgnoredAny>(to, &Request::Describe(name.clone()), IMAGE_WAIT)
                 .await;
-            if described.is_err_and(|error| error.code() == ErrorCode::TopicNotFound) {
+            if described.is_err_and(|error| error.code() == ProblemCode::TopicNotFound) {
                 return Err(topic_not_found(name.as_str()));
             }
         }

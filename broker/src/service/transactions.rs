@@ -5,6 +5,7 @@ mod admin;
 mod incomplete;
 mod producers;
 
+use pubsub_core::feature::Feature;
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -12,10 +13,7 @@ use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceResult;
 use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
 use pubsub_core::group::kafka::Annotation;
-use pubsub_core::group::transactions::{
-    InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError,
-    TransactionalId,
-};
+use pubsub_core::group::transactions::{InTransaction, Operation, Outcome, Participants, TransactionError, TransactionalId};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::Role;
@@ -23,7 +21,7 @@ use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
 use std::collections::BTreeMap;
 use std::sync::Once;
 
-/// The error message for transactions below [`TRANSACTIONS_LEVEL`].
+/// The error message for transactions below `Feature::Transactions`.
 pub(crate) const NOT_ENABLED: &str = "transactions are not available yet: all brokers must be running, and ten minutes must \
     have passed since the last broker was upgraded";
 
@@ -54,19 +52,19 @@ pub(crate) struct Confirmed(Option<(TransactionalId, u64)>);
 impl Service {
     /// Returns whether the cluster's feature level supports transactions.
     pub(crate) fn has_transactions(&self) -> bool {
-        self.reaches(TRANSACTIONS_LEVEL)
+        self.reaches(Feature::Transactions)
     }
 
     /// Like [`Service::has_transactions`], but waits briefly in a new cluster.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
         let is_enabled = self
-            .await_level(TRANSACTIONS_LEVEL, coordinator_deadline())
+            .await_level(Feature::Transactions, coordinator_deadline())
             .await;
         if !is_enabled {
             // Log the cause, because clients retry without showing it.
             LOGGED.call_once(|| {
-                tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}")
+                tracing::warn!(needs_feature_level = Feature::Transactions.level(), "{NOT_ENABLED}")
             });
         }
         is_enabled

@@ -5,6 +5,8 @@
 //! compaction retained. This bounds the work per record, and keeps a log at most twice as long as
 //! necessary.
 
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
 
@@ -13,7 +15,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::COMPACTION_KEYS_MAX;
 use pubsub_core::partition::ReplicaView;
-use pubsub_core::record::{Batch, BatchError, COMPACTION_LEVEL};
+use pubsub_core::record::{Batch, BatchError};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -37,7 +39,7 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
             let logs = compacted(&broker);
             due.retain(|partition, (timing, _)| logs.get(partition) == Some(timing));
             paused.retain(|_, until| Instant::now() < *until);
-            if logs.is_empty() || !broker.reaches(COMPACTION_LEVEL) {
+            if logs.is_empty() || !broker.reaches(Feature::Compaction) {
                 continue;
             }
             for (partition, timing) in logs {
@@ -97,7 +99,7 @@ fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
         .iter()
         .filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
     let partitions = topics.flat_map(|(id, topic)| {
-        let timing = topic.config.compaction_timing();
+        let timing = kafka_settings::compaction_timing(&topic.config);
         (0..).zip(&topic.partitions).map(move |(partition, _)| {
             (
                 TopicPartition {

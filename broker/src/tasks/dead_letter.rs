@@ -1,6 +1,7 @@
 //! Dead-lettering. A permanently failed record is copied to its dead-letter topic, with the reason,
 //! before it counts as acknowledged.
 
+use pubsub_core::feature::Feature;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::DeadLetterJob;
 use crate::service::Service;
@@ -19,7 +20,7 @@ use pubsub_core::group::work::dead_letters::{
 };
 use pubsub_core::group::work::{DeadLetter, DeadLetterOutcome};
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
-use pubsub_core::record::{Batch, BatchBuilder, KafkaForm, LARGE_RECORD_LEVEL, Record, ValueKind};
+use pubsub_core::record::{Batch, BatchBuilder, KafkaForm, Record, ValueKind};
 use serde_json::{Map, Value};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -93,7 +94,7 @@ async fn write_dead_letter(
                 &topic.name,
                 &record,
                 form.as_ref(),
-                service.reaches(LARGE_RECORD_LEVEL),
+                service.reaches(Feature::LargeRecords),
             )
         }
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),

@@ -9,7 +9,7 @@ use crate::tasks::lag::age::{Ages, ages};
 use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Places, Standing};
 use pubsub_core::ids::TopicPartition;
-use pubsub_core::wire::internal::PartitionEnds;
+use pubsub_core::peer::messages::PartitionEnds;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

@@ -10,7 +10,7 @@ use pubsub_core::group::GroupRequest;
 use pubsub_core::group::transactions::Ending;
 use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::record::transaction::Marker;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -112,7 +112,7 @@ async fn attempt(service: &Service, marker: Marker, target: &Target) -> ServiceR
     {
         // Fencing counts as success. Only a later transaction can have a higher epoch, so this one
         // has already ended in that partition.
-        Err(error) if error.code() != ErrorCode::ProducerFenced => Err(error),
+        Err(error) if error.code() != ProblemCode::ProducerFenced => Err(error),
         _ => Ok(()),
     }
 }

@@ -12,7 +12,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::backup::chunks::Extent;
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::record::Batch;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -239,7 +239,7 @@ impl From<Failure> for Stop {
 
 impl From<CallError> for Stop {
     fn from(error: CallError) -> Self {
-        if error.code() == Some(ErrorCode::TopicNotFound) {
+        if error.problem_code() == Some(ProblemCode::TopicNotFound) {
             Self::Deleted
         } else {
             Self::Failed(error.into())

@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
 use pubsub_core::backup::Progress;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Writes the files and adds them to the manifest.
@@ -81,7 +81,7 @@ async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), 
         let end = Source::new(client, manifest.version, &topic, 0).end().await;
         // Skip a forbidden topic. The manifest already states that it omits what the token may not
         // read.
-        if !end.is_err_and(|error| error.code() == Some(ErrorCode::Forbidden)) {
+        if !end.is_err_and(|error| error.problem_code() == Some(ProblemCode::Forbidden)) {
             manifest.topics.push(topic);
         }
     }

@@ -9,7 +9,7 @@ use crate::signals::say;
 use clap::Args;
 use pubsub_client::admin::Admin;
 use pubsub_core::ids::{GroupId, TopicName};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
 
 /// Arguments of both commands.
@@ -38,7 +38,7 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
             let found = admin.group_status(group).await;
             (
                 topic.to_string(),
-                found.is_err_and(|error| error.code() == Some(ErrorCode::GroupNotFound)),
+                found.is_err_and(|error| error.problem_code() == Some(ProblemCode::GroupNotFound)),
             )
         }
         None => (only_queue(&admin, group).await?, false),
@@ -66,7 +66,7 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
 /// Returns the topic of a group that has one work queue.
 async fn only_queue(admin: &Admin, group: &str) -> Result<String, Failure> {
     let status = match admin.group_status(group).await {
-        Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
+        Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
             return Err(
                 Failure::from(error).hint("add --topic, so that the group need not be read")
             );

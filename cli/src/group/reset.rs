@@ -9,7 +9,7 @@ use clap::Args;
 use pubsub_client::consumer::Start;
 use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetTo};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// Where a group is to go on.
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
     let reset = admin.reset_group(args.group.as_str(), &request).await;
     let beyond = reset
         .as_ref()
-        .is_err_and(|error| error.code() == Some(ErrorCode::OffsetOutOfRange));
+        .is_err_and(|error| error.problem_code() == Some(ProblemCode::OffsetOutOfRange));
     let reset = known(&admin, reset).await;
     if let (true, Start::Offset(offset)) = (beyond, args.to)
         && let Some(meant) = meant_as(offset)

@@ -6,7 +6,7 @@ use super::{Sent, count};
 use crate::exit::Failure;
 use pubsub_client::producer::PublishError;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::error::{Detail, ErrorCode};
+use pubsub_core::wire::error::{Detail, ProblemCode};
 use tokio::sync::mpsc;
 
 /// A record that is not known to be published.
@@ -66,7 +66,7 @@ fn line_of(error: &mut PublishError, failed: &[Failed]) -> Option<u64> {
     let mut batch = failed
         .iter()
         .filter(|failed| failed.error.to_string() == text);
-    if problem.code == ErrorCode::RecordTooLarge {
+    if problem.code() == ProblemCode::RecordTooLarge {
         return batch
             .max_by_key(|failed| failed.bytes)
             .map(|failed| failed.line);
@@ -134,7 +134,7 @@ mod tests {
         let other = Failed {
             line: 8,
             bytes: 99,
-            error: refused(Problem::new(ErrorCode::StorageFull, "")),
+            error: refused(Problem::of(ProblemCode::StorageFull, "")),
         };
         let failed = Vec::from_iter(failed.into_iter().chain([other]));
         (line_of(&mut error, &failed), error.to_string())
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn the_line_is_named_for_which_a_batch_was_refused() {
-        let mut problem = Problem::new(ErrorCode::ValidationFailed, "");
+        let mut problem = Problem::of(ProblemCode::ValidationFailed, "");
         let loc = ["body", "records", "2", "value"]
             .map(str::to_owned)
             .to_vec();
@@ -157,9 +157,9 @@ mod tests {
             "{line:?} {text}"
         );
         assert_eq!(
-            refused(Problem::new(ErrorCode::RecordTooLarge, "")).0,
+            refused(Problem::of(ProblemCode::RecordTooLarge, "")).0,
             Some(6)
         );
-        assert_eq!(refused(Problem::new(ErrorCode::TopicNotFound, "")).0, None);
+        assert_eq!(refused(Problem::of(ProblemCode::TopicNotFound, "")).0, None);
     }
 }

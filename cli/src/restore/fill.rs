@@ -8,7 +8,7 @@ use pubsub_client::log::PartitionLog;
 use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::limits::BATCH_RECORDS_MAX;
 use pubsub_core::record::{Batch, BatchBuilder, BatchError, Producer, Record};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use uuid::Uuid;
 
 /// A batch is sent once it reaches this size. Every batch costs a sync on each replica, however
@@ -176,7 +176,7 @@ impl<'a> Fill<'a> {
         let batch = batch.map_err(|error| Failure::local(error.to_string()))?;
         match self.to.append(&batch, self.next).await {
             Ok(_) => {}
-            Err(error) if error.code() == Some(ErrorCode::UnexpectedEnd) => {
+            Err(error) if error.problem_code() == Some(ProblemCode::UnexpectedEnd) => {
                 return Err(self.other_records());
             }
             Err(error) => return Err(error.into()),

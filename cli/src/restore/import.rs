@@ -10,7 +10,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::backup::IMPORT_BATCHES_MAX;
 use pubsub_core::ids::Offset;
 use pubsub_core::record::{Batch, BatchBuilder};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -228,7 +228,7 @@ impl Import<'_> {
                 self.show(span.end);
                 Ok(())
             }
-            Err(error) if error.code() == Some(ErrorCode::UnexpectedEnd) => {
+            Err(error) if error.problem_code() == Some(ProblemCode::UnexpectedEnd) => {
                 Err(Interruption::Uncertain(error))
             }
             Err(error @ CallError::Unknown { .. }) => Err(Interruption::Uncertain(error)),

@@ -13,7 +13,7 @@ use pubsub_core::access::{GrantSpec, source_topic};
 use pubsub_core::backup::{DelayedBatch, DelayedImport, Progress};
 use pubsub_core::limits::DELAY_DELIVERY_REQUESTS_MAX;
 use pubsub_core::wire::client::CommitRequest;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tenants::Tenant;
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ const DELAYED_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the failure to report when the brokers reject offsets.
 fn skipped(error: CallError) -> Failure {
-    match error.code() {
-        Some(ErrorCode::Forbidden) => Failure::from(error)
+    match error.problem_code() {
+        Some(ProblemCode::Forbidden) => Failure::from(error)
             .hint("the rest of the topic is restored without this; an administrator can add it"),
         _ => error.into(),
     }
@@ -40,8 +40,8 @@ pub(super) fn add_group_failure(
     error: CallError,
 ) {
     let is_active = matches!(
-        error.code(),
-        Some(ErrorCode::MemberFenced | ErrorCode::GroupNotEmpty)
+        error.problem_code(),
+        Some(ProblemCode::MemberFenced | ProblemCode::GroupNotEmpty)
     );
     let failure = skipped(error);
     let failure = if is_active {
@@ -108,9 +108,9 @@ pub(super) async fn commit_offsets(
     saved: &SavedGroup,
     renumbered: bool,
 ) -> Result<(), CallError> {
-    let before = match admin.group(saved.group.as_str()).await {
+    let before = match admin.group_status(saved.group.as_str()).await {
         Ok(found) => found.partitions,
-        Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
+        Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Vec::new(),
         Err(error) => return Err(error),
     };
     for position in saved
@@ -199,8 +199,8 @@ pub(super) async fn create_grants(
     let existing = admin
         .grant_specs()
         .await
-        .map_err(|error| match error.code() {
-            Some(ErrorCode::Forbidden) => {
+        .map_err(|error| match error.problem_code() {
+            Some(ProblemCode::Forbidden) => {
                 Failure::from(error).hint("restore as an administrator, or add --no-grants")
             }
             _ => error.into(),
@@ -268,7 +268,7 @@ pub(super) async fn create_tenants(
         }
         match admin.set_tenant(&name, &tenant).await {
             Ok(_) => restored += 1,
-            Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
+            Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
                 return Err(
                     Failure::from(error).hint("restore as an administrator, or add --no-grants")
                 );

@@ -12,7 +12,7 @@ use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
 use pubsub_core::record::{Batch, KafkaForm};
 use pubsub_core::wire::client::ReadRecord;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -107,8 +107,8 @@ impl Forms {
                 }
                 Err(error)
                     if matches!(
-                        error.code(),
-                        Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)
+                        error.problem_code(),
+                        Some(ProblemCode::RouteNotFound | ProblemCode::Unsupported)
                     ) =>
                 {
                     say(

@@ -72,7 +72,7 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
         .client(RETRY_DEADLINE)
         .await?
         .admin()
-        .create_topics_with_options(&declared.topics, &guard)
+        .ensure_topics(&declared.topics, &guard)
         .await?;
     args.output.print(&created, shown);
     let refused = created

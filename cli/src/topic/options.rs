@@ -4,7 +4,7 @@ use super::Limit;
 use clap::Args;
 use pubsub_core::amount;
 use pubsub_core::control::image::TopicConfig;
-use pubsub_core::wire::admin::{Partitioner, TopicOptions};
+use pubsub_core::wire::admin::{Partitioner, TopicPatch};
 
 #[derive(Debug, Args)]
 pub(super) struct OptionArgs {
@@ -21,8 +21,9 @@ pub(super) struct OptionArgs {
 }
 
 impl OptionArgs {
-    pub(super) fn options(&self) -> TopicOptions {
-        let mut options = TopicOptions::default().with_partitioner(self.partitioner);
+    /// Returns a patch that sets only these options.
+    pub(super) fn patch(&self) -> TopicPatch {
+        let mut options = TopicPatch::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
         options
             .kafka_settings

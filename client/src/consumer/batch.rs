@@ -1,8 +1,8 @@
 //! The batch of records that a consumer returns to its caller.
 
 use crate::transport::Answer;
-use pubsub_core::ids::{BrokerId, Offset};
-use pubsub_core::wire::client::{Polled, ReadRecord};
+use pubsub_api::ids::{BrokerId, Offset};
+use pubsub_api::wire::client::{Polled, ReadRecord};
 
 /// The result of one poll.
 #[derive(Clone, Debug, Default)]

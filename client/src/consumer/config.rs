@@ -1,7 +1,7 @@
 //! The consumer's configuration: topic, identity and start position.
 
-use pubsub_core::ids::Offset;
-use pubsub_core::limits::POLL_RECORDS_MAX;
+use pubsub_api::ids::Offset;
+use pubsub_api::limits::POLL_RECORDS_MAX;
 use std::time::Duration;
 
 /// Where reading begins.

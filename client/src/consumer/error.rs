@@ -1,8 +1,8 @@
 //! The errors of a consumer.
 
 use crate::transport::CallError;
-use pubsub_core::ids::InvalidName;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::ids::InvalidName;
+use pubsub_api::wire::error::ProblemCode;
 
 /// Why a consumer could not subscribe, poll or commit.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ impl From<CallError> for ConsumeError {
     fn from(error: CallError) -> Self {
         match error.problem() {
             Some(problem) if problem.taken_over == Some(true) => Self::TakenOver,
-            Some(problem) if problem.code == ErrorCode::GroupBusy => Self::Busy,
+            Some(problem) if problem.code() == ProblemCode::GroupBusy => Self::Busy,
             _ => Self::Call(error),
         }
     }

@@ -1,8 +1,8 @@
 //! A consumer's requests in flight.
 
 use crate::transport::{Answer, CallError, Request, Transport};
-use pubsub_core::ids::Offset;
-use pubsub_core::wire::client::Subscribed;
+use pubsub_api::ids::Offset;
+use pubsub_api::wire::client::Subscribed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

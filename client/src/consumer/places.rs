@@ -7,8 +7,8 @@
 //! has changed the committed offset, the consumer resumes from that offset instead.
 
 use super::config::{ConsumerConfig, Start};
-use pubsub_core::ids::{Offset, TopicId};
-use pubsub_core::wire::client::{ReadRecord, SubscribedPartition};
+use pubsub_api::ids::{Offset, TopicId};
+use pubsub_api::wire::client::{ReadRecord, SubscribedPartition};
 use std::collections::BTreeMap;
 
 /// The consumer's position in one partition.

@@ -2,8 +2,8 @@
 
 use super::ConsumerConfig;
 use crate::transport::Request;
-use pubsub_core::ids::{ConsumerId, GroupId, InvalidName};
-use pubsub_core::wire::client::{
+use pubsub_api::ids::{ConsumerId, GroupId, InvalidName};
+use pubsub_api::wire::client::{
     CommitRequest, SubscribeRequest, Subscribed, SubscribedPartition, UnsubscribeRequest,
 };
 use reqwest::Method;

@@ -2,8 +2,8 @@
 
 use super::places::Beginning;
 use crate::transport::{CallError, Request, Transport, segment};
-use pubsub_core::ids::Offset;
-use pubsub_core::wire::client::Polled;
+use pubsub_api::ids::Offset;
+use pubsub_api::wire::client::Polled;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Returns this machine's current time, in milliseconds since 1970.

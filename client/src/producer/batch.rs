@@ -9,7 +9,7 @@ use super::lanes::Lanes;
 use super::{Delivery, Producer, PublishError};
 use crate::record::NewRecord;
 use crate::spans::Span;
-use pubsub_core::limits::{INBOX_MAX, RECORD_BYTES_MAX};
+use pubsub_api::limits::{INBOX_MAX, RECORD_BYTES_MAX};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;

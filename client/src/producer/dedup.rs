@@ -5,8 +5,8 @@ use super::{Delivery, Producer, PublishError};
 use crate::record::{Bodies, NewRecord};
 use crate::spans::Span;
 use crate::transport::{Answer, CallError, Effect, Request};
-use pubsub_core::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
-use pubsub_core::wire::error::{Detail, ErrorCode, Problem};
+use pubsub_api::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
+use pubsub_api::wire::error::{Detail, ProblemCode, Problem};
 use reqwest::header::HeaderValue;
 use std::str::FromStr;
 use std::time::Duration;
@@ -177,5 +177,5 @@ impl Producer {
 /// upgraded.
 fn lacks_deduplication(problem: &Problem) -> bool {
     let names_parameter = matches!(&problem.detail, Detail::Fields(fields) if fields.iter().any(|field| field.loc == ["query", "dedup"]));
-    names_parameter || problem.code == ErrorCode::Unsupported
+    names_parameter || problem.code() == ProblemCode::Unsupported
 }

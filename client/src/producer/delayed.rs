@@ -3,7 +3,7 @@
 use super::{BatchProducer, Producer, PublishError};
 use crate::record::{Bodies, NewRecord};
 use crate::spans::Span;
-use pubsub_core::wire::delayed::Scheduled;
+use pubsub_api::wire::delayed::Scheduled;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@
 //! number until its outcome is known. If the outcome stays unknown, the lane restarts with a higher
 //! epoch, which also fences any request that is still in flight.
 
-use pubsub_core::record::Producer as Sequence;
-use pubsub_core::wire::admin::Partitioner;
+use pubsub_api::record::Producer as Sequence;
+use pubsub_api::wire::admin::Partitioner;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! The interface of the `enabled` module, without tracing.
 
 use crate::record::NewRecord;
-use pubsub_core::wire::work::TakenRecord;
+use pubsub_api::wire::work::TakenRecord;
 use std::borrow::Cow;
 use std::fmt::Display;
 

@@ -10,7 +10,7 @@ use opentelemetry::trace::{
     FutureExt, Link, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt, WithContext,
 };
 use opentelemetry::{Context, InstrumentationScope, KeyValue, SpanId, TraceFlags, TraceId, global};
-use pubsub_core::wire::work::TakenRecord;
+use pubsub_api::wire::work::TakenRecord;
 use std::borrow::Cow;
 use std::fmt::Display;
 

@@ -1,7 +1,7 @@
 //! Reads response bodies up to a size limit, and parses error responses.
 
 use bytes::{Bytes, BytesMut};
-use pubsub_core::wire::error::{ErrorCode, Problem};
+use pubsub_api::wire::error::{ProblemCode, Problem};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 
@@ -26,7 +26,7 @@ pub(super) fn problem_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -
         };
         Problem {
             status: status.as_u16(),
-            ..Problem::new(ErrorCode::Other, detail)
+            ..Problem::of(ProblemCode::Other, detail)
         }
     });
     let seconds = headers

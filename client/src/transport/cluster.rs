@@ -6,7 +6,7 @@
 //! so it is verified before it is used.
 
 use crate::brokers::BROKERS_MAX;
-use pubsub_core::ids::ClusterId;
+use pubsub_api::ids::ClusterId;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@
 use super::{ConnectError, Failure, Request, TransportConfig, Verdict};
 use crate::credentials::{Bearer, Credentials};
 use crate::peer_tls::PeerTls;
-use pubsub_core::ids::ClusterId;
-use pubsub_core::wire::client::{CLUSTER_ID_HEADER, REQUEST_ID_HEADER};
+use pubsub_api::ids::ClusterId;
+use pubsub_api::wire::client::{CLUSTER_ID_HEADER, REQUEST_ID_HEADER};
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Builds a request independently of the broker that will receive it.
 
 use bytes::Bytes;
-use pubsub_core::wire::client::DOT_NAME_PREFIX;
+use pubsub_api::wire::client::DOT_NAME_PREFIX;
 use reqwest::Method;
 use reqwest::header::{HeaderName, HeaderValue};
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! Classifies failed attempts, which determines whether a request is retried.
 
-use pubsub_core::wire::error::{ErrorCode, Problem};
+use pubsub_api::wire::error::{ProblemCode, Problem};
 use reqwest::StatusCode;
 use std::time::Duration;
 
@@ -46,11 +46,11 @@ pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
     let at_least = Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
     match (status.as_u16(), problem.ambiguous) {
         (_, Some(true)) => Verdict::Unknown,
-        (500.., None) if problem.code == ErrorCode::Other => Verdict::Unknown,
+        (500.., None) if problem.code() == ProblemCode::Other => Verdict::Unknown,
         (429, _) => Verdict::SlowDown { at_least },
         // Another broker may accept the request. This one may be a former leader that has not yet
         // noticed its replacement, and lacks the records that the new leader accepted.
-        (409, _) if problem.code == ErrorCode::OutOfOrder => Verdict::NotHere(Box::new(problem)),
+        (409, _) if problem.code() == ProblemCode::OutOfOrder => Verdict::NotHere(Box::new(problem)),
         (503 | 421 | 425, _) | (502 | 504, Some(false)) => Verdict::Again { at_least },
         (507, _) | (500.., Some(false)) => Verdict::No(Box::new(problem)),
         (500.., None) => Verdict::Unknown,

@@ -1,7 +1,7 @@
 //! The error that a handler returns when it cannot process a record.
 
 use super::Verdicts;
-use pubsub_core::limits::WORK_REASON_BYTES_MAX;
+use pubsub_api::limits::WORK_REASON_BYTES_MAX;
 use std::any::Any;
 use std::fmt::Display;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Keeps a record reserved while its handler runs.
 
 use super::{Verdicts, Worker};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ impl Renewal {
                 tokio::time::sleep_until(due).await;
                 due += every;
                 let failed = transport.send(request.clone()).await.err();
-                if failed.is_some_and(|error| error.code() == Some(ErrorCode::ReceiptExpired)) {
+                if failed.is_some_and(|error| error.problem_code() == Some(ProblemCode::ReceiptExpired)) {
                     tracing::warn!(%topic, %receipt, "a record that this worker is still processing may have been redelivered to another worker");
                     return;
                 }

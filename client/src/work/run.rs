@@ -7,8 +7,8 @@ use crate::spans::Span;
 use crate::transport::CallError;
 use futures::FutureExt;
 use futures::future::join_all;
-use pubsub_core::group::work::WaitingFor;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_api::work::WaitingFor;
+use pubsub_api::wire::error::ProblemCode;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -255,7 +255,7 @@ impl<'a> Run<'a> {
         match self.worker.ack(verdicts).await {
             Ok(_) => Ok(()),
             Err(error) => match error.problem() {
-                Some(problem) if problem.code == ErrorCode::ReceiptExpired => {
+                Some(problem) if problem.code() == ProblemCode::ReceiptExpired => {
                     self.tell_refused(&problem.refused);
                     Ok(())
                 }

@@ -125,6 +125,7 @@ impl Rights {
                 self.used_groups.extend(group.cloned());
                 group.is_some()
             }
+            _ => false,
         }
     }
 
@@ -246,10 +247,7 @@ impl Rights {
             return identity.clone();
         };
         let groups = self.used_groups.iter().cloned().collect();
-        Identity::User(Arc::new(User {
-            name: user.name.clone(),
-            groups,
-        }))
+        Identity::User(Arc::new(user.with_groups(groups)))
     }
 }
 
@@ -261,12 +259,11 @@ fn any_fits(patterns: &[String], name: &str) -> bool {
 fn membership(tenant: &Tenant) -> GrantSpec {
     let names = vec![format!("{}*", tenant.prefix)];
     let allow = Permission::ALL.iter().copied().collect();
-    GrantSpec {
-        topics: names.clone(),
-        groups: names,
-        allow,
-        ..GrantSpec::default()
-    }
+    let mut grant = GrantSpec::default();
+grant.topics = names.clone();
+grant.groups = names;
+grant.allow = allow;
+grant
 }
 
 /// Splits the administrator entries into service accounts, users and user groups.

@@ -1,16 +1,16 @@
 //! Records the time of the last scheduled backup. Brokers export this time as a metric, for
 //! alerting.
 
+use crate::feature::Feature;
 use super::Refusal;
 use super::change::Change;
 use super::image::{Image, Op};
-use crate::backup::BACKUP_LEVEL;
 use crate::ids::TopicId;
 
 /// Returns the operation that records a backup. The new time replaces the stored one even if it is
 /// earlier, so that a wrong clock does no lasting harm.
 pub(super) fn record(image: &Image, at_ms: i64) -> Result<Change, Refusal> {
-    if image.feature_level < BACKUP_LEVEL {
+    if !image.has(Feature::Backups) {
         let detail =
             "backups cannot be recorded yet: upgrade all brokers, then wait about ten minutes";
         return Err(Refusal::NotYet {
@@ -38,7 +38,7 @@ mod tests {
                 .unwrap()
                 .contains("last_backup")
         );
-        image.feature_level = BACKUP_LEVEL;
+        image.feature_level = Feature::Backups.level();
         assert_eq!(
             done(&image, &record(&image, 5).unwrap().ops).last_backup_ms,
             Some(5)

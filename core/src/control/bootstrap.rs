@@ -10,7 +10,7 @@ use super::state::{Bootstrap, Membership, Role};
 use crate::Mono;
 use crate::ids::BrokerId;
 use crate::rules::Weakening;
-use crate::wire::internal::Message;
+use crate::peer::messages::Message;
 
 /// Why a founder with an empty volume does not create a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

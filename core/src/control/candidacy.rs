@@ -7,7 +7,7 @@ use super::state::{Answer, Claim, Probe, Role};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, StorageId, Voter};
 use crate::rules::Weakening;
-use crate::wire::internal::{Heard, Message};
+use crate::peer::messages::{Heard, Message};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Control {

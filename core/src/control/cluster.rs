@@ -17,7 +17,7 @@ use crate::ids::{
     At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition,
 };
 use crate::rules::Rules;
-use crate::wire::internal::Message;
+use crate::peer::messages::Message;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,7 +13,7 @@ use super::{
 use crate::Mono;
 use crate::ids::{At, BrokerId, RunId, TopicId};
 use crate::rules::Weakening;
-use crate::wire::internal::Message;
+use crate::peer::messages::Message;
 use std::collections::BTreeSet;
 
 /// The maximum number of versions by which a broker's metadata may lag if leadership is to be

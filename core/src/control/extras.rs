@@ -1,17 +1,21 @@
-//! The options for creating, changing or deleting a topic that are not part of [`TopicSettings`].
+//! The part of a topic's change that brokers send to the controller beside its [`TopicPatch`]: what
+//! only Kafka clients can request, and three settings that 0.3.0 expects here. A new setting belongs
+//! in the patch, not here.
 
+use crate::control::settings::settled;
+use crate::feature::Feature;
 use super::change::invalid;
 use super::image::{Image, TopicConfig};
 use super::kafka_settings::{self, Edit};
-use super::{EXTRAS_LEVEL, Refusal};
-use crate::ids::{BrokerId, TopicId};
+use super::{Refusal};
+use crate::ids::{BrokerId, TopicId, TopicName};
 use crate::limits::{DEDUP_WINDOW_MS_MAX, REPLICATION_FACTOR_MAX};
 use crate::peer::{Change, TopicChange};
-use crate::wire::admin::{CreateTopicRequest, Partitioner, TopicOptions, TopicSettings};
+use crate::wire::admin::{TopicCreation, Partitioner, TopicPatch};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The options of a request in addition to its [`TopicSettings`]. The controller applies them after
+/// The options of a request in addition to its [`TopicPatch`]. The controller applies them after
 /// the settings, in the same commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
@@ -40,22 +44,20 @@ fn given<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<u64>
     Option::deserialize(from).map(Some)
 }
 
-impl From<TopicOptions> for Extras {
-    fn from(options: TopicOptions) -> Self {
-        let edits = options.kafka_settings.into_iter();
-        let edits = edits
-            .map(|(name, value)| (name, value.map_or(Edit::Delete, Edit::Set)))
-            .collect();
+impl Extras {
+    /// Moves the settings out of a request that brokers of 0.3.0 accept only as extras.
+    pub(crate) fn from_settings(settings: &mut TopicPatch) -> Self {
+        let edits = std::mem::take(&mut settings.kafka_settings)
+            .into_iter()
+            .map(|(name, value)| (name, value.map_or(Edit::Delete, Edit::Set)));
         Self {
-            partitioner: options.partitioner,
-            dedup_window_ms: options.dedup_window_ms,
-            edits,
+            partitioner: settings.partitioner.take(),
+            dedup_window_ms: settings.dedup_window_ms.take(),
+            edits: edits.collect(),
             ..Self::default()
         }
     }
-}
 
-impl Extras {
     /// Returns whether no option is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -67,7 +69,7 @@ impl Extras {
     pub(super) fn apply(
         &self,
         image: &Image,
-        fields: &TopicSettings,
+        fields: &TopicPatch,
         mut config: TopicConfig,
     ) -> Result<TopicConfig, Refusal> {
         kafka_settings::drop_outdated(&mut config);
@@ -84,14 +86,14 @@ impl Extras {
         if self.reset || !self.edits.is_empty() {
             config = kafka_settings::edited(&config, self.reset, &self.edits).map_err(invalid)?;
             if let Some(name) =
-                kafka_settings::overridden(&config, &fields.settled(Some(&config), 0))
+                kafka_settings::overridden(&config, &settled(fields, Some(&config), 0))
             {
                 return Err(invalid(format!(
                     "kafka_settings contradicts the field that stands for {name}: set only one of them"
                 )));
             }
         }
-        if image.feature_level < EXTRAS_LEVEL && !kafka_settings::reduce_to_fields(&mut config) {
+        if !image.has(Feature::TopicExtras) && !kafka_settings::reduce_to_fields(&mut config) {
             let detail = "partitioner, dedup_window_ms and most Kafka settings are not available until about ten minutes \
                 after all brokers are upgraded";
             return Err(Refusal::NotYet {
@@ -103,10 +105,26 @@ impl Extras {
 }
 
 impl Change {
-    /// Adds extras to a change of a topic.
+    /// Creates a change of a topic.
+    pub fn topic(name: TopicName, owner_uid: Option<String>, mut change: TopicChange) -> Self {
+        let extras = match &mut change {
+            TopicChange::Create { request, .. } => {
+                let mut settings = request.settings();
+                let extras = Extras::from_settings(&mut settings);
+                *request = TopicCreation::new(&request.name, settings).with_owner_id(request.owner_id);
+                extras
+            }
+            TopicChange::Alter { settings, .. } => Extras::from_settings(settings),
+            _ => Extras::default(),
+        };
+        Self::Topic { name, owner_uid, change: Box::new(change), extras }
+    }
+
+    /// Adds the extras of a Kafka request to a change of a topic that has none.
     #[must_use]
     pub fn with(mut self, added: Extras) -> Self {
         if let Self::Topic { extras, .. } = &mut self {
+            assert!(extras.is_empty(), "the settings of the change would be lost");
             *extras = added;
         }
         self
@@ -135,7 +153,7 @@ impl Change {
         else {
             return None;
         };
-        let plain = request.settings().settled(None, REPLICATION_FACTOR_MAX);
+        let plain = settled(&request.settings(), None, REPLICATION_FACTOR_MAX);
         let mut config = kafka_settings::edited(&plain, false, &extras.edits).ok()?;
         config.partitioner = extras.partitioner.unwrap_or_default();
         config.dedup_window_ms = extras.dedup_window_ms.flatten();
@@ -144,17 +162,8 @@ impl Change {
         }
         let names_min_isr =
             request.min_isr.is_some() || extras.edits.contains_key(kafka_settings::MIN_ISR);
-        let settings = TopicSettings {
-            partitions: request.partitions,
-            replication_factor: request.replication_factor,
-            min_isr: names_min_isr.then_some(config.min_isr),
-            owner: Some(config.owner.clone()),
-            ..TopicSettings::like(&config)
-        };
-        let request = CreateTopicRequest {
-            owner_id: request.owner_id,
-            ..CreateTopicRequest::new(&request.name, settings)
-        };
+        let settings = TopicPatch::like(&config).with_partitions(request.partitions).with_replication_factor(request.replication_factor).with_min_isr(names_min_isr.then_some(config.min_isr)).with_owner(Some(config.owner.clone()));
+        let request = TopicCreation::new(&request.name, settings).with_owner_id(request.owner_id);
         let change = TopicChange::Create {
             request,
             id: *id,
@@ -171,7 +180,6 @@ mod tests {
     use crate::control::fixture::{self, b};
     use crate::control::image::{BrokerState, TopicEntry};
     use crate::control::{Command, check};
-    use crate::ids::TopicName;
     use std::sync::Arc;
 
     const ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
@@ -187,11 +195,7 @@ mod tests {
     }
 
     fn create(image: &Image, extras: Extras) -> Result<Arc<TopicEntry>, Refusal> {
-        let settings = TopicSettings {
-            partitions: Some(2),
-            replication_factor: Some(2),
-            ..Default::default()
-        };
+        let settings = TopicPatch::default().with_partitions(Some(2)).with_replication_factor(Some(2));
         let name = TopicName::try_from("a").unwrap();
         let wanted = Box::new(Command::CreateTopic {
             name,
@@ -206,7 +210,7 @@ mod tests {
     #[test]
     fn below_the_feature_level_only_what_older_brokers_can_store_is_accepted() {
         let image = Image {
-            feature_level: EXTRAS_LEVEL - 1,
+            feature_level: Feature::TopicExtras.level() - 1,
             ..fixture::image(3)
         };
         let config = &create(
@@ -243,7 +247,7 @@ mod tests {
             ));
             create(
                 &Image {
-                    feature_level: EXTRAS_LEVEL,
+                    feature_level: Feature::TopicExtras.level(),
                     ..image.clone()
                 },
                 extras,
@@ -255,15 +259,11 @@ mod tests {
     #[test]
     fn a_field_and_a_kafka_setting_must_agree() {
         let image = Image {
-            feature_level: EXTRAS_LEVEL,
+            feature_level: Feature::TopicExtras.level(),
             ..fixture::image(3)
         };
-        let fields = TopicSettings {
-            compact: Some(true),
-            retention_ms: Some(Some(100)),
-            ..Default::default()
-        };
-        let applied = |setting| set(&[setting]).apply(&image, &fields, fields.settled(None, 3));
+        let fields = TopicPatch::default().with_compact(Some(true)).with_retention_ms(Some(Some(100)));
+        let applied = |setting| set(&[setting]).apply(&image, &fields, settled(&fields, None, 3));
         for agreeing in [
             ("retention.ms", "100"),
             ("cleanup.policy", "delete,compact"),
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn an_older_controller_gets_kafka_settings_as_fields_or_not_at_all() {
         let creation = |settings| {
-            let request = CreateTopicRequest::new("a", settings);
+            let request = TopicCreation::new("a", settings);
             let change = TopicChange::Create {
                 request,
                 id: ID,
@@ -292,15 +292,11 @@ mod tests {
             Change::topic(TopicName::try_from("a").unwrap(), None, change)
         };
         let older = |settings| {
-            creation(TopicSettings::default())
+            creation(TopicPatch::default())
                 .with(set(settings))
                 .without_extras()
         };
-        let expected = creation(TopicSettings {
-            compact: Some(true),
-            min_isr: Some(2),
-            ..Default::default()
-        });
+        let expected = creation(TopicPatch::default().with_compact(Some(true)).with_min_isr(Some(2)));
         let found = older(&[
             ("cleanup.policy", "compact"),
             ("retention.ms", "5"),

@@ -1,10 +1,11 @@
 //! Changes to grants and service account keys.
 
+use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, invalid};
 use super::image::{Image, Op};
 use crate::access::accounts::{ACCOUNT_KEYS_BYTES_MAX, AccountKeys};
-use crate::access::{GRANTS_LEVEL, GRANTS_MAX, GrantSpec};
+use crate::access::{self, GRANTS_MAX, GrantSpec};
 use crate::ids::TopicId;
 use serde::Deserialize;
 use serde_json::Value;
@@ -21,7 +22,7 @@ fn check_level(image: &Image, level: u16) -> Result<(), Refusal> {
     if image.feature_level >= level {
         return Ok(());
     }
-    let which = if level > GRANTS_LEVEL {
+    let which = if level > Feature::Grants.level() {
         "grants with users, user_groups or monitor"
     } else {
         "grants"
@@ -36,7 +37,7 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
     if image.grants.get(name) == grant {
         return Ok(change(vec![]));
     }
-    check_level(image, grant.map_or(GRANTS_LEVEL, GrantSpec::level))?;
+    check_level(image, grant.map_or(Feature::Grants, access::required_feature).level())?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
     if name.is_empty() || name.len() > 300 || !name.bytes().all(plain) {
         return Err(invalid(format!(
@@ -62,7 +63,7 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
     if image.account_keys.as_deref() == Some(keys) {
         return Ok(change(vec![]));
     }
-    check_level(image, GRANTS_LEVEL)?;
+    check_level(image, Feature::Grants.level())?;
     if keys.to_string().len() > ACCOUNT_KEYS_BYTES_MAX {
         return Err(invalid(format!(
             "the keys and accounts exceed {ACCOUNT_KEYS_BYTES_MAX} bytes"
@@ -87,25 +88,23 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::access::{GRANT_SPECS_LEVEL, Permission};
+    use crate::access::{Permission};
     use crate::control::fixture::{self, done};
 
     #[test]
     fn a_grant_is_kept_replaced_and_taken_away_once_every_broker_knows_grants() {
         let topics = vec!["a".to_owned()];
         let accounts = vec!["n/a".to_owned()];
-        let grant = GrantSpec {
-            topics,
-            service_accounts: accounts,
-            allow: [Permission::Read].into(),
-            ..GrantSpec::default()
-        };
+        let mut grant = GrantSpec::default();
+grant.topics = topics;
+grant.service_accounts = accounts;
+grant.allow = [Permission::Read].into();
         let mut image = fixture::image(3);
         assert!(matches!(
             set(&image, "one", Some(&grant)),
             Err(Refusal::NotYet { .. })
         ));
-        image.feature_level = GRANTS_LEVEL;
+        image.feature_level = Feature::Grants.level();
         let made = done(&image, &set(&image, "one", Some(&grant)).unwrap().ops);
         assert_eq!(made.grants.get("one"), Some(&grant));
         assert_eq!(
@@ -124,12 +123,10 @@ mod tests {
     #[test]
     fn a_grant_that_older_brokers_cannot_read_waits_for_its_level() {
         let (users, topics) = (vec!["corp:alice".to_owned()], vec!["a".to_owned()]);
-        let grant = GrantSpec {
-            users,
-            topics,
-            allow: [Permission::Read].into(),
-            ..GrantSpec::default()
-        };
+        let mut grant = GrantSpec::default();
+grant.users = users;
+grant.topics = topics;
+grant.allow = [Permission::Read].into();
         let at = |feature_level| {
             set(
                 &Image {
@@ -141,16 +138,16 @@ mod tests {
             )
         };
         assert!(matches!(
-            at(GRANT_SPECS_LEVEL - 1),
+            at(Feature::ExtendedGrants.level() - 1),
             Err(Refusal::NotYet { .. })
         ));
-        assert!(at(GRANT_SPECS_LEVEL).is_ok());
+        assert!(at(Feature::ExtendedGrants.level()).is_ok());
     }
 
     #[test]
     fn account_keys_that_brokers_could_not_use_are_refused() {
         let image = Image {
-            feature_level: GRANTS_LEVEL,
+            feature_level: Feature::Grants.level(),
             ..fixture::image(3)
         };
         let is_valid = |keys| set_account_keys(&image, &keys).is_ok();

@@ -5,16 +5,14 @@
 //! records were stored. After a pause, no publishers are waiting. Pauses are not persisted and no
 //! safety rule depends on them, so a lost message only costs time.
 
+use crate::feature::Feature;
 use super::image::{Image, Op};
 use super::timing::Timing;
 use crate::Mono;
 use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
-use crate::wire::internal::Pause;
+use crate::peer::messages::Pause;
 use std::collections::BTreeMap;
 
-/// Brokers that support this feature level understand PAUSE. An older broker would also drop the
-/// other messages that are sent together with a PAUSE.
-const PAUSE_LEVEL: u16 = 8;
 
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 
@@ -67,7 +65,7 @@ impl Handovers {
         let pauses = image
             .brokers
             .get(&leader)
-            .is_some_and(|broker| broker.versions.1 >= PAUSE_LEVEL);
+            .is_some_and(|broker| broker.supports(Feature::Pause));
         if !pauses || !image.is_alive(leader) {
             return Readiness::Ready;
         }

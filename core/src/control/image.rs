@@ -13,14 +13,15 @@ mod stored;
 mod tenants;
 mod topics;
 
-pub use balancing::{BALANCE_LEVEL, Balancing, Members, RebalanceState};
+pub use balancing::{Balancing, Members, RebalanceState};
 pub use broker::{BrokerEntry, BrokerState};
 pub use entries::{PartitionEntry, Placement};
 pub use pubsub_api::topic::TopicConfig;
-pub use tenants::{TENANTS_LEVEL, Tenants};
+pub use tenants::{Tenants};
 pub use topics::{TopicEntry, Topics};
 
-use crate::access::{GRANTS_LEVEL, GrantSpec, GrantSpecs};
+use crate::feature::Feature;
+use crate::access::{GrantSpec, GrantSpecs};
 use crate::ids::{
     At, BrokerId, ClusterId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicName,
     TopicPartition, Voter,
@@ -66,9 +67,6 @@ impl TryFrom<String> for ImageHash {
     }
 }
 
-/// The feature level from which the image records that a topic has gained partitions. Older brokers
-/// would drop the field.
-pub const GROWN_LEVEL: u16 = 8;
 
 /// The size of a deleted topic's tombstone in an image's JSON.
 const TOMBSTONE_BYTES: usize = 48;
@@ -229,7 +227,7 @@ impl Image {
     pub fn with_identity(self) -> Self {
         Self {
             identity: true,
-            feature_level: GRANTS_LEVEL,
+            feature_level: Feature::Grants.level(),
             ..self
         }
     }
@@ -311,7 +309,7 @@ impl Image {
                     .change(*id, |topic| topic.config = config.clone())?;
             }
             Op::AddPartitions { id, partitions } => {
-                let recorded = self.feature_level >= GROWN_LEVEL;
+                let recorded = self.has(Feature::GrownTopics);
                 self.topics.change(*id, |topic| {
                     topic.partitions.extend_from_slice(partitions);
                     topic.grown |= recorded;
@@ -649,13 +647,13 @@ mod tests {
             voters: image.voters.clone(),
         }];
         for body in [
-            crate::wire::internal::ImageBody::Full(image.clone()),
-            crate::wire::internal::ImageBody::Delta {
+            crate::peer::messages::ImageBody::Full(image.clone()),
+            crate::peer::messages::ImageBody::Delta {
                 base: image.at,
                 ops,
             },
         ] {
-            let message = crate::wire::internal::Message::Committed {
+            let message = crate::peer::messages::Message::Committed {
                 epoch: ControllerEpoch(1),
                 at: image.at,
                 hash: image.hash,
@@ -663,7 +661,7 @@ mod tests {
             };
             let text = serde_json::to_string(&message).unwrap();
             assert_eq!(
-                serde_json::from_str::<crate::wire::internal::Message>(&text).unwrap(),
+                serde_json::from_str::<crate::peer::messages::Message>(&text).unwrap(),
                 message
             );
         }

@@ -292,7 +292,7 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
 }
 
 /// Removes the entries of `kafka_settings` that correspond to fields. Returns whether the remaining
-/// configuration can be stored at a feature level below [`super::EXTRAS_LEVEL`].
+/// configuration can be stored at a feature level below `Feature::TopicExtras`.
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
     config
         .kafka_settings
@@ -310,7 +310,7 @@ pub fn is_only_compacted(config: &TopicConfig) -> bool {
 /// Returns the range of timestamps that a Kafka producer's records may have, if the topic
 /// limits it. `now_ms` is called only if there is a limit.
 pub fn allowed_timestamps(config: &TopicConfig, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
-    let limit = |name| number(config: &TopicConfig.kafka_settings, name).filter(|limit| *limit < i64::MAX);
+    let limit = |name| number(&config.kafka_settings, name).filter(|limit| *limit < i64::MAX);
     let before = limit("message.timestamp.before.max.ms");
     let after = limit("message.timestamp.after.max.ms");
     let now = before
@@ -325,7 +325,7 @@ pub fn allowed_timestamps(config: &TopicConfig, now_ms: impl FnOnce() -> i64) ->
 
 /// Returns when records and tombstones may be removed by compaction.
 pub fn compaction_timing(config: &TopicConfig) -> Timing {
-    let (get, default) = (|name| number(config: &TopicConfig.kafka_settings, name), Timing::default());
+    let (get, default) = (|name| number(&config.kafka_settings, name), Timing::default());
     Timing {
         tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
         lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),

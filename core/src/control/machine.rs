@@ -1,8 +1,9 @@
 //! The state machine that combines election, the metadata register, sessions and gossip, and
 //! dispatches inputs to them.
 
+use crate::feature::Feature;
 use super::gossip::{Gossip, GossipEntry};
-use super::image::{BALANCE_LEVEL, Image};
+use super::image::{Image};
 use super::rebalance::BalanceMode;
 use super::state::{Bootstrap, Election, Role};
 use super::timing::Timing;
@@ -11,7 +12,7 @@ use crate::Mono;
 use crate::health::assessment::Assessment;
 use crate::ids::{At, BrokerEpoch, BrokerId, ControllerEpoch, StorageId, Voter};
 use crate::rules::Weakening;
-use crate::wire::internal::{Message, Registration};
+use crate::peer::messages::{Message, Registration};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +135,7 @@ impl Control {
     pub fn set_balance_mode(&mut self, mode: BalanceMode) {
         self.balance_mode = mode;
         if mode == BalanceMode::On {
-            self.need_level(BALANCE_LEVEL);
+            self.need_level(Feature::Rebalancing.level());
         }
     }
 

@@ -5,7 +5,7 @@ use super::Action;
 use super::machine::Control;
 use super::state::Role;
 use crate::Mono;
-use crate::wire::internal::{Message, Pause};
+use crate::peer::messages::{Message, Pause};
 
 impl Control {
     /// Sends the pause requests that the controller's last step created.

@@ -1,8 +1,9 @@
 //! Replica placement, and the internal topics, which gain replicas as the cluster grows.
 
+use crate::feature::Feature;
 use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
-use super::{QUEUES_LEVEL, Refusal};
+use super::{Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
 use crate::limits::{
     DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default,
@@ -243,9 +244,9 @@ pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
         return Vec::new();
     }
     let groups = internal_topic(image, (GROUPS_TOPIC, GROUP_PARTITIONS), target);
-    // Create the delay topic only from `QUEUES_LEVEL` on. An older broker that became its leader
+    // Create the delay topic only from `Feature::Queues` on. An older broker that became its leader
     // would never publish the delayed records.
-    if !groups.is_empty() || image.feature_level < QUEUES_LEVEL {
+    if !groups.is_empty() || !image.has(Feature::Queues) {
         return groups;
     }
     internal_topic(image, (DELAY_TOPIC, DELAY_PARTITIONS), target)

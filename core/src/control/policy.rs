@@ -12,7 +12,7 @@ use super::placement::{Load, internal_topics};
 use super::{Command, Extras, Refusal, backups, drain, elect, grants, moves, tenants, topics};
 use crate::ids::{BrokerEpoch, BrokerId, PartEpoch, TopicPartition};
 use crate::rules::{Rules, Weakening};
-use crate::wire::internal::{AlterIsr, Registration};
+use crate::peer::messages::{AlterIsr, Registration};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -18,11 +18,10 @@ mod trades;
 pub use plan::{Move, Plan, Sizes, plan};
 pub use report::report;
 
+use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, changed};
-use super::image::{
-    BALANCE_LEVEL, Balancing, Image, Members, Op, PartitionEntry, Placement, RebalanceState,
-};
+use super::image::{Balancing, Image, Members, Op, PartitionEntry, Placement, RebalanceState};
 use super::moves;
 use crate::ids::{TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
@@ -105,7 +104,7 @@ pub(super) fn command(image: &Image, request: &Rebalance) -> Result<Change, Refu
 }
 
 pub(super) fn require_level(image: &Image, feature: &str) -> Result<(), Refusal> {
-    if image.feature_level >= BALANCE_LEVEL {
+    if image.has(Feature::Rebalancing) {
         return Ok(());
     }
     let detail = format!(
@@ -160,7 +159,7 @@ fn placed(partition: TopicPartition, entry: &PartitionEntry, placement: Placemen
 pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     let balancing = &image.balancing;
     let follows = balancing.is_running() || mode.is_automatic(image);
-    if !follows || image.feature_level < BALANCE_LEVEL {
+    if !follows || !image.has(Feature::Rebalancing) {
         return Vec::new();
     }
     let mut members = members(image);

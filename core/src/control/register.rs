@@ -17,7 +17,7 @@ use crate::Mono;
 use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, Voter};
 use crate::limits::IMAGE_DELTAS_MAX;
 use crate::rules::Weakening;
-use crate::wire::internal::{ImageBody, Message};
+use crate::peer::messages::{ImageBody, Message};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

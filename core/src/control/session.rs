@@ -14,7 +14,7 @@ use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId, Voter};
 use crate::limits::INBOX_MAX;
 use crate::rules::Weakening;
-use crate::wire::internal::{AlterIsr, Message, Registration};
+use crate::peer::messages::{AlterIsr, Message, Registration};
 
 impl Leading {
     /// Extends all sessions after this process was paused, so that brokers have time to respond.

@@ -7,7 +7,7 @@ use super::{Action, Control, ControlConfig, Event, Hard, Input, fixture};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, Start, StorageId};
 use crate::rules::Rules;
-use crate::wire::internal::{ImageBody, Message};
+use crate::peer::messages::{ImageBody, Message};
 use std::sync::Arc;
 use uuid::Uuid;
 

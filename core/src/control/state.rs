@@ -9,7 +9,7 @@ use super::{Command, Event, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicPartition};
 use crate::peer::notice::Decline;
-use crate::wire::internal::{AlterIsr, Registration};
+use crate::peer::messages::{AlterIsr, Registration};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! Changes to tenants, and enforcement of their partition quota.
 
+use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, conflict, invalid};
-use super::image::{Image, Op, TENANTS_LEVEL};
+use super::image::{Image, Op};
 use crate::access::{quoted, source_topic, subjects_fault};
 use crate::ids::TopicId;
 use crate::wire::tenants::{Members, Quotas, Tenant};
@@ -37,7 +38,7 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
         if let Some(fault) = fault(name, tenant) {
             return Err(invalid(fault));
         }
-        if image.feature_level < TENANTS_LEVEL {
+        if !image.has(Feature::Tenants) {
             let detail =
                 "tenants cannot be created yet: upgrade all brokers, then wait about ten minutes";
             return Err(Refusal::NotYet {
@@ -105,6 +106,7 @@ fn fault(name: &str, tenant: &Tenant) -> Option<String> {
         tokens,
         users,
         user_groups,
+        ..
     } = &tenant.members;
     subjects_fault(service_accounts, tokens, users, user_groups)
 }
@@ -186,25 +188,25 @@ mod tests {
     use crate::control::fixture::{self, done};
     use crate::control::{Command, policy};
     use crate::ids::TopicName;
-    use crate::wire::admin::TopicSettings;
+    use crate::wire::admin::TopicPatch;
     use proptest::prelude::*;
 
     fn cluster() -> Image {
         Image {
-            feature_level: TENANTS_LEVEL,
+            feature_level: Feature::Tenants.level(),
             ..fixture::image(1)
         }
     }
 
     fn tenant(prefix: &str, partitions: Option<u64>) -> Tenant {
-        Tenant {
-            prefix: prefix.to_owned(),
-            quotas: Quotas {
-                partitions,
-                ..Quotas::default()
-            },
-            ..Tenant::default()
-        }
+        let mut tenant = Tenant::default();
+tenant.prefix = prefix.to_owned();
+tenant.quotas = {
+let mut quotas = Quotas::default();
+quotas.partitions = partitions;
+quotas
+};
+tenant
     }
 
     fn with(image: &Image, name: &str, tenant: &Tenant) -> Result<Image, Refusal> {
@@ -214,10 +216,7 @@ mod tests {
     /// Creates a topic, or adds partitions to it.
     fn sized(image: &Image, name: &str, partitions: u32) -> Result<Image, Refusal> {
         let name = TopicName::try_from(name).unwrap();
-        let settings = TopicSettings {
-            partitions: Some(partitions),
-            ..TopicSettings::default()
-        };
+        let settings = TopicPatch::default().with_partitions(Some(partitions));
         let command = if image.topic_by_name(&name).is_some() {
             Command::AlterTopic {
                 name,
@@ -268,41 +267,40 @@ mod tests {
         for prefix in ["_", "__groups", ".", "a*", "a b", &"a".repeat(129)] {
             assert!(refusal("a", tenant(prefix, None)).contains("tenant prefix"));
         }
-        let quotas = Quotas {
-            connections: Some(0),
-            ..Quotas::default()
-        };
+        let mut quotas = Quotas::default();
+quotas.connections = Some(0);
         assert!(
             refusal(
                 "a",
-                Tenant {
-                    quotas,
-                    ..Tenant::default()
-                }
+                {
+let mut tenant = Tenant::default();
+tenant.quotas = quotas;
+tenant
+}
             )
             .contains("connections")
         );
-        let members = Members {
-            service_accounts: vec!["worker".to_owned()],
-            ..Members::default()
-        };
+        let mut members = Members::default();
+members.service_accounts = vec!["worker".to_owned()];
         assert!(
             refusal(
                 "a",
-                Tenant {
-                    members,
-                    ..Tenant::default()
-                }
+                {
+let mut tenant = Tenant::default();
+tenant.members = members;
+tenant
+}
             )
             .contains("namespace/name")
         );
         assert!(
             refusal(
                 "a",
-                Tenant {
-                    owner: Some("x".repeat(513)),
-                    ..Tenant::default()
-                }
+                {
+let mut tenant = Tenant::default();
+tenant.owner = Some("x".repeat(513));
+tenant
+}
             )
             .contains("owner")
         );
@@ -347,15 +345,14 @@ mod tests {
             )
         );
         let service_accounts = vec![format!("n/{}", "x".repeat(290)); 200];
-        let members = Members {
-            service_accounts,
-            ..Members::default()
-        };
+        let mut members = Members::default();
+members.service_accounts = service_accounts;
         assert!(
-            full_at(&Tenant {
-                members,
-                ..Tenant::default()
-            })
+            full_at(&{
+let mut tenant = Tenant::default();
+tenant.members = members;
+tenant
+})
             .1
             .contains("fewer members")
         );

@@ -4,6 +4,8 @@
 //! `uid` field distinguishes two programs that claim the same topic. All checks use the image that
 //! the change is committed to, so no other change can intervene.
 
+use crate::control::settings::settled;
+use crate::feature::Feature;
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
 use super::image::{Image, Op, TopicConfig, TopicEntry};
@@ -16,8 +18,7 @@ use crate::limits::{
     LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX,
     RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX,
 };
-use crate::record::{LARGE_RECORD_LEVEL, TOPIC_COMPRESSION_LEVEL};
-use crate::wire::admin::TopicSettings;
+use crate::wire::admin::TopicPatch;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 pub(super) struct NewTopic<'a> {
     pub(super) name: &'a TopicName,
     pub(super) id: TopicId,
-    pub(super) settings: &'a TopicSettings,
+    pub(super) settings: &'a TopicPatch,
     pub(super) extras: &'a Extras,
     pub(super) leader: Option<BrokerId>,
 }
@@ -64,7 +65,7 @@ pub(super) fn create(
         0
     };
     let (config, partitions) = (
-        &extras.apply(image, settings, settings.settled(None, usual))?,
+        &extras.apply(image, settings, settled(settings, None, usual))?,
         settings.partitions.unwrap_or(1),
     );
     check_config(image, config)?;
@@ -140,10 +141,10 @@ fn existing(
     image: &Image,
     topic: TopicId,
     entry: &TopicEntry,
-    (settings, extras): (&TopicSettings, &Extras),
+    (settings, extras): (&TopicPatch, &Extras),
     take: bool,
 ) -> Result<Change, Refusal> {
-    let config = extras.apply(image, settings, settings.settled(Some(&entry.config), 0))?;
+    let config = extras.apply(image, settings, settled(settings, Some(&entry.config), 0))?;
     if settings.owner.is_some() {
         check_claim(entry, config.owner.as_ref(), None, take)?;
     }
@@ -185,7 +186,7 @@ fn existing(
 pub(super) fn alter(
     image: &Image,
     name: &TopicName,
-    (change, extras): (&TopicSettings, &Extras),
+    (change, extras): (&TopicPatch, &Extras),
     owner_uid: Option<&str>,
     take: bool,
 ) -> Result<Change, Refusal> {
@@ -194,7 +195,7 @@ pub(super) fn alter(
     if let Some(claimed) = &change.owner {
         check_claim(entry, claimed.as_ref(), owner_uid, take)?;
     }
-    let wanted = extras.apply(image, change, change.settled(Some(&entry.config), 0))?;
+    let wanted = extras.apply(image, change, settled(change, Some(&entry.config), 0))?;
     let mut ops = Vec::new();
     if wanted != entry.config {
         check_config(image, &wanted)?;
@@ -340,7 +341,7 @@ fn check_claim(
 }
 
 fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
-    if config.compression.is_some() && image.feature_level < TOPIC_COMPRESSION_LEVEL {
+    if config.compression.is_some() && !image.has(Feature::TopicCompression) {
         let detail = "topic compression is not available until about ten minutes after all brokers are \
             upgraded; until then omit compression, or compress in the producer";
         return Err(Refusal::NotYet {
@@ -368,10 +369,11 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
             "max_record_bytes must be at least 1 and at most {most}, the limit for all topics"
         )));
     }
-    if config.allows_large_records() && image.feature_level < LARGE_RECORD_LEVEL {
+    if config.allows_large_records() && !image.has(Feature::LargeRecords) {
         let detail = format!(
             "max_record_bytes cannot exceed {RECORD_BYTES_MAX} until the cluster enables newer features (feature \
-             level {LARGE_RECORD_LEVEL}), about ten minutes after all brokers are upgraded"
+             level {}), about ten minutes after all brokers are upgraded",
+Feature::LargeRecords.level()
         );
         return Err(Refusal::NotYet { detail });
     }
@@ -420,7 +422,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::control::fixture::done;
-    use crate::control::image::{BrokerState, GROWN_LEVEL};
+    use crate::control::image::{BrokerState};
     use crate::control::policy::command;
     use crate::control::{Command, fixture};
     use serde_json::json;
@@ -434,12 +436,7 @@ mod tests {
     fn create(owner: Option<Value>, partitions: u32, take_ownership: bool) -> Command {
         // Each request has its own topic id.
         static WISHES: AtomicU64 = AtomicU64::new(100);
-        let settings = TopicSettings {
-            partitions: Some(partitions),
-            replication_factor: Some(1),
-            owner: owner.map(Some),
-            ..TopicSettings::default()
-        };
+        let settings = TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(1)).with_owner(owner.map(Some));
         let id = TopicId(Uuid::from_u128(
             WISHES.fetch_add(1, Ordering::Relaxed).into(),
         ));
@@ -457,11 +454,7 @@ mod tests {
         owner_uid: Option<&str>,
         take_ownership: bool,
     ) -> Command {
-        let change = TopicSettings {
-            retention_ms: Some(Some(7)),
-            owner,
-            ..Default::default()
-        };
+        let change = TopicPatch::default().with_retention_ms(Some(Some(7))).with_owner(owner);
         let owner_uid = owner_uid.map(str::to_owned);
         Command::AlterTopic {
             name: name(),
@@ -740,15 +733,12 @@ mod tests {
 
     #[test]
     fn a_topic_records_that_it_has_grown_only_once_every_broker_can_store_that() {
-        for (feature_level, grown) in [(GROWN_LEVEL - 1, false), (GROWN_LEVEL, true)] {
+        for (feature_level, grown) in [(Feature::GrownTopics.level() - 1, false), (Feature::GrownTopics.level(), true)] {
             let image = Image {
                 feature_level,
                 ..of_one()
             };
-            let change = TopicSettings {
-                partitions: Some(2),
-                ..Default::default()
-            };
+            let change = TopicPatch::default().with_partitions(Some(2));
             let grow = Command::AlterTopic {
                 name: name(),
                 change,

@@ -38,7 +38,6 @@ use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
 use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
-pub use expiry::EXPIRY_LEVEL;
 pub use places::{Places, Standing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -18,8 +18,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// The feature level from which coordinators understand and store everything in this module.
-pub const KAFKA_GROUPS_LEVEL: u16 = 8;
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
 /// The assignor that gives a member the same partition numbers in all its topics. All other

@@ -16,8 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;
 
-/// The feature level from which coordinators keep track of redrives.
-pub const REDRIVE_LEVEL: u16 = 8;
 
 /// Identifies the ledger that tracks the dead letters of one queue in one dead-letter topic.
 ///

@@ -12,8 +12,6 @@ use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The feature level from which brokers store transactions.
-pub const TRANSACTIONS_LEVEL: u16 = 8;
 /// The maximum transaction timeout, in milliseconds. Kafka has the same limit.
 pub const TIMEOUT_MS_MAX: u64 = 15 * 60_000;
 /// The time after which a transactional id without a transaction expires, in milliseconds. Kafka

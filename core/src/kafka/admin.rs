@@ -10,7 +10,7 @@ use crate::control::image::TopicEntry;
 use crate::control::kafka_settings::Edit;
 use crate::ids::{BrokerId, TopicId};
 use crate::limits::{BATCH_PARTITIONS_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
-use crate::wire::admin::CreateTopicRequest;
+use crate::wire::admin::TopicCreation;
 use configs::{Config, Refused, check_count, write_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
 }
 
 /// Converts each topic into a request for the controller, or into the reason why it is invalid.
-pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(CreateTopicRequest, Extras), Refused>> {
+pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(TopicCreation, Extras), Refused>> {
     let all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
     let partitions: u64 = all
         .iter()
@@ -88,7 +88,7 @@ pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(CreateTopicRequest, Ext
 }
 
 impl NewTopic<'_> {
-    fn creation(&self) -> Result<(CreateTopicRequest, Extras), Refused> {
+    fn creation(&self) -> Result<(TopicCreation, Extras), Refused> {
         if self.repeated {
             return Err((Code::InvalidRequest, REPEATED.to_owned()));
         }
@@ -111,22 +111,17 @@ impl NewTopic<'_> {
                 format!("the {what} is {given}: use 1 to {max}, or -1 for the default"),
             )),
         };
-        let request = CreateTopicRequest {
-            name: self.name.to_owned(),
-            replication_factor: count(
+        let request = TopicCreation::named(self.name.to_owned()).with_replication_factor(count(
                 factor,
                 REPLICATION_FACTOR_MAX,
                 Code::InvalidReplicationFactor,
                 "replication factor",
-            )?,
-            partitions: count(
+            )?).with_partitions(count(
                 partitions,
                 PARTITIONS_MAX,
                 Code::InvalidPartitions,
                 "number of partitions",
-            )?,
-            ..CreateTopicRequest::default()
-        };
+            )?);
         Ok((
             request,
             Extras {

@@ -1,9 +1,9 @@
 //! Encoders for responses. `v` is the request's version, which determines the fields that are
 //! written.
 
+use crate::feature::Feature;
 use super::codec::Writer;
 use super::{Api, Code};
-use crate::group::transactions::TRANSACTIONS_LEVEL;
 use crate::ids::Offset;
 use crate::isolation::Aborted;
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool)
     // finalized features. Clients follow the broker with the highest epoch.
     let fields: [&dyn Fn(&mut Writer); 3] = [
         &|to| feature(to, 1),
-        &|to| _ = to.i64(TRANSACTIONS_LEVEL.into()),
+        &|to| _ = to.i64(Feature::Transactions.level().into()),
         &|to| feature(to, 2),
     ];
     to.tagged(&fields[..if has_transactions { 3 } else { 1 }]);

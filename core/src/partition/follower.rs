@@ -8,7 +8,7 @@ use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
 use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
-use crate::wire::internal::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
+use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use std::borrow::Cow;
 
 /// What must be done to a log before an item's batches can be appended.

@@ -9,7 +9,7 @@ use crate::Mono;
 use crate::health::assessment::Assessment;
 use crate::ids::{BrokerEpoch, BrokerId, TopicPartition};
 use crate::rules::Weakening;
-use crate::wire::internal::AlterIsr;
+use crate::peer::messages::AlterIsr;
 use std::collections::BTreeSet;
 
 impl Replicas {

@@ -14,7 +14,7 @@ use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
 use crate::record::Batch;
 use crate::rules::Weakening;
-use crate::wire::internal::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
+use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The link to one broker.

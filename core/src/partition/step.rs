@@ -7,7 +7,7 @@ use crate::health::assessment::Assessment;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::peer::notice::{Compare, Notice};
 use crate::record::Batch;
-use crate::wire::internal::{AlterIsr, ReplicateReply, ReplicateRequest};
+use crate::peer::messages::{AlterIsr, ReplicateReply, ReplicateRequest};
 use std::sync::Arc;
 
 /// An input to the replicas' state machine.

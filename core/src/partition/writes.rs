@@ -3,7 +3,7 @@
 use super::log::Log;
 use super::{Action, ReplicaWrite, Replicas, RequestId, WriteId};
 use crate::ids::TopicPartition;
-use crate::wire::internal::ReplicateReply;
+use crate::peer::messages::ReplicateReply;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The state machine's writes, which complete in order.

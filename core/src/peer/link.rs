@@ -2,7 +2,7 @@
 //! its request, so many requests can be in flight and responses can arrive in any order.
 //!
 //! Integers are little-endian. A frame is `body length u32 · number u32 · kind u8 · body`. A
-//! request body is JSON, the format of [`crate::wire::replicate`], or an [`AppendRequest`]: `topic
+//! request body is JSON, the format of [`crate::peer::replicate`], or an [`AppendRequest`]: `topic
 //! 16 bytes · partition u32 · acks u8 · expected end u64, all ones for any · timeout in
 //! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A forwarded client request and
 //! its response are `head length u32 · head, JSON · body`.
@@ -23,7 +23,7 @@ use uuid::Uuid;
 #[repr(u8)]
 pub enum Kind {
     /// A leader's records for a follower. The response is a
-    /// [`crate::wire::internal::ReplicateReply`].
+    /// [`crate::peer::messages::ReplicateReply`].
     Replicate = 1,
     /// A publisher's records for the partition's leader. The response is a `Result` of
     /// [`crate::partition::Appended`].
@@ -33,7 +33,7 @@ pub enum Kind {
     /// A [`crate::group::GroupRequest`] for the coordinator. The response is a `Result` of
     /// [`crate::group::GroupReply`].
     Group = 4,
-    /// A list of partitions. The response has the [`crate::wire::internal::PartitionEnds`] of those
+    /// A list of partitions. The response has the [`crate::peer::messages::PartitionEnds`] of those
     /// that the receiver leads.
     Ends = 5,
     /// A forwarded client request with a [`RequestHead`]. The response has an [`AnswerHead`].

@@ -1,15 +1,13 @@
 //! One-way messages between brokers, carried by `POST /internal/notices`. They may be lost,
 //! repeated or reordered.
 
+use crate::feature::Feature;
 use crate::control::image::Image;
 use crate::health::report::Report;
 use crate::ids::{BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, TopicPartition};
 use crate::partition::summary::LogSummary;
 use serde::{Deserialize, Serialize};
 
-/// A broker understands notices if it supports this feature level, even if the cluster has not
-/// reached the level yet.
-const NOTICE_LEVEL: u16 = 9;
 
 /// The body of a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,5 +82,5 @@ pub fn predates_notices(image: &Image, id: BrokerId) -> bool {
     image
         .brokers
         .get(&id)
-        .is_some_and(|entry| entry.versions.1 < NOTICE_LEVEL)
+        .is_some_and(|entry| !entry.supports(Feature::Notices))
 }

@@ -14,19 +14,16 @@ const RUN_SECONDS: u64 = 200;
 const SEEDS: u64 = 24;
 
 fn tenants(quotas: Quotas) -> Arc<Tenants> {
-    let tenant = Tenant {
-        prefix: "a.".into(),
-        quotas,
-        ..Tenant::default()
-    };
+    let mut tenant = Tenant::default();
+tenant.prefix = "a.".into();
+tenant.quotas = quotas;
     Arc::new(BTreeMap::from([(A.to_owned(), tenant)]).into())
 }
 
 fn rate(limit: u64) -> Quotas {
-    Quotas {
-        publish_bytes_per_second: Some(limit),
-        ..Quotas::default()
-    }
+    let mut quotas = Quotas::default();
+quotas.publish_bytes_per_second = Some(limit);
+quotas
 }
 
 fn ledger(now: Mono, quotas: Quotas) -> Ledger {
@@ -128,11 +125,9 @@ fn only_the_growth_between_two_reports_is_debited() {
 
 #[test]
 fn stored_bytes_and_connections_add_up_until_a_report_is_too_old() {
-    let quotas = Quotas {
-        stored_bytes: Some(100),
-        connections: Some(3),
-        ..Quotas::default()
-    };
+    let mut quotas = Quotas::default();
+quotas.stored_bytes = Some(100);
+quotas.connections = Some(3);
     let (mut here, mut there) = (ledger(0, quotas), ledger(0, quotas));
     here.measure(0, |_| (40, 1));
     there.measure(0, |_| (60, 2));
@@ -163,10 +158,11 @@ fn stored_bytes_and_connections_add_up_until_a_report_is_too_old() {
 fn dead_letters_are_admitted_below_twice_the_stored_bytes() {
     let mut ledger = ledger(
         0,
-        Quotas {
-            stored_bytes: Some(100),
-            ..Quotas::default()
-        },
+        {
+let mut quotas = Quotas::default();
+quotas.stored_bytes = Some(100);
+quotas
+},
     );
     for (stored, is_admitted) in [(100, true), (199, true), (200, false), (0, true)] {
         ledger.measure(0, |_| (stored, 0));

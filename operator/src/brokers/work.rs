@@ -4,7 +4,7 @@ use super::{Brokers, is};
 use pubsub_client::transport::{CallError, Request, segment};
 use pubsub_core::access::GrantSpecs;
 use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 
 impl Brokers {
@@ -35,7 +35,7 @@ impl Brokers {
     pub async fn group(&self, name: &str) -> Result<Option<GroupStatus>, CallError> {
         match self.client.admin().group_status(name).await {
             Ok(group) => Ok(Some(group)),
-            Err(error) if is(&error, ErrorCode::GroupNotFound) => Ok(None),
+            Err(error) if is(&error, ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error),
         }
     }

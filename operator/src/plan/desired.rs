@@ -6,7 +6,7 @@ use pubsub_core::amount;
 use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
-    CreateTopicRequest, Partitioner, TopicDescription, TopicOptions, TopicSettings,
+    TopicCreation, Partitioner, TopicDescription, TopicPatch,
 };
 use serde_json::Value;
 use std::fmt;
@@ -75,7 +75,7 @@ pub fn listed(differences: &[Difference]) -> String {
 
 /// Returns the topic options to send when creating a topic, or when changing it to correct
 /// `differences`.
-pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
+pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicPatch {
     let partitioner = spec.partitioner.map(|partitioner| match partitioner {
         crd::Partitioner::Crc32c => Partitioner::Crc32c,
         crd::Partitioner::Murmur2 => Partitioner::Murmur2,
@@ -86,7 +86,7 @@ pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
         || differences
             .iter()
             .any(|difference| difference.field == "dedupWindow");
-    TopicOptions::default()
+    TopicPatch::default()
         .with_partitioner(partitioner)
         .with_dedup_window_ms(is_named.then_some(window))
 }
@@ -166,20 +166,9 @@ impl Desired {
     }
 
     /// Returns the request that creates the topic.
-    pub fn creation(&self, name: &str, owner: Value) -> CreateTopicRequest {
-        let settings = TopicSettings {
-            partitions: Some(self.partitions),
-            replication_factor: self.replication_factor,
-            min_isr: self.min_isr,
-            retention_ms: Some(self.retention_ms),
-            retention_bytes: Some(self.retention_bytes),
-            max_record_bytes: Some(self.max_record_bytes),
-            compression: Some(self.compression),
-            compact: self.compact.then_some(true),
-            unclean_election: self.unclean_election.then_some(true),
-            owner: Some(Some(owner)),
-        };
-        CreateTopicRequest::new(name, settings)
+    pub fn creation(&self, name: &str, owner: Value) -> TopicCreation {
+        let settings = TopicPatch::default().with_partitions(Some(self.partitions)).with_replication_factor(self.replication_factor).with_min_isr(self.min_isr).with_retention_ms(Some(self.retention_ms)).with_retention_bytes(Some(self.retention_bytes)).with_max_record_bytes(Some(self.max_record_bytes)).with_compression(Some(self.compression)).with_compact(self.compact.then_some(true)).with_unclean_election(self.unclean_election.then_some(true)).with_owner(Some(Some(owner)));
+        TopicCreation::new(name, settings)
     }
 
     /// Returns the topic's settings that differ from the spec.
@@ -271,7 +260,7 @@ impl Desired {
     }
 
     /// Returns the request that corrects the differences and stores the owner.
-    pub fn alteration(&self, differences: &[Difference], owner: Value) -> TopicSettings {
+    pub fn alteration(&self, differences: &[Difference], owner: Value) -> TopicPatch {
         let differs = |field: &str| {
             differences
                 .iter()
@@ -288,18 +277,7 @@ impl Desired {
                 .find(|difference| difference.field == "minInSyncReplicas");
             found.and_then(|difference| difference.declared.parse().ok())
         });
-        TopicSettings {
-            partitions: differs("partitions").then_some(self.partitions),
-            replication_factor: factor,
-            min_isr,
-            retention_ms: differs("retention.duration").then_some(self.retention_ms),
-            retention_bytes: differs("retention.bytesPerPartition").then_some(self.retention_bytes),
-            compact: differs("cleanupPolicy").then_some(self.compact),
-            max_record_bytes: differs("maxRecordBytes").then_some(self.max_record_bytes),
-            compression: differs("compression").then_some(self.compression),
-            unclean_election: differs("uncleanElection").then_some(self.unclean_election),
-            owner: Some(Some(owner)),
-        }
+        TopicPatch::default().with_partitions(differs("partitions").then_some(self.partitions)).with_replication_factor(factor).with_min_isr(min_isr).with_retention_ms(differs("retention.duration").then_some(self.retention_ms)).with_retention_bytes(differs("retention.bytesPerPartition").then_some(self.retention_bytes)).with_compact(differs("cleanupPolicy").then_some(self.compact)).with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes)).with_compression(differs("compression").then_some(self.compression)).with_unclean_election(differs("uncleanElection").then_some(self.unclean_election)).with_owner(Some(Some(owner)))
     }
 }
 

@@ -106,78 +106,50 @@ fn a_missing_topic_is_made_with_its_owner_and_what_is_not_given_is_not_asked_for
 #[test]
 fn every_setting_that_differs_is_put_right_and_no_other_is_touched() {
     let owner = || Some(Some(claim().me.to_value()));
-    let base = || AlterTopicRequest {
-        owner: owner(),
-        ..AlterTopicRequest::default()
-    };
-    type Case = (&'static str, Observed, AlterTopicRequest);
+    let base = || TopicPatch::default().with_owner(owner());
+    type Case = (&'static str, Observed, TopicPatch);
     let mut fewer = settled();
     fewer.topic.as_mut().unwrap().partition_count = 2;
     let cases: Vec<Case> = vec![
         (
             "partitions",
             fewer,
-            AlterTopicRequest {
-                partitions: Some(3),
-                ..base()
-            },
+            base().with_partitions(Some(3)),
         ),
         (
             "replicationFactor",
             with_config(|config| config.replication_factor = 2),
-            AlterTopicRequest {
-                replication_factor: Some(3),
-                min_isr: Some(2),
-                ..base()
-            },
+            base().with_replication_factor(Some(3)).with_min_isr(Some(2)),
         ),
         (
             "minInSyncReplicas",
             with_config(|config| config.min_isr = 1),
-            AlterTopicRequest {
-                min_isr: Some(2),
-                ..base()
-            },
+            base().with_min_isr(Some(2)),
         ),
         (
             "retention.duration",
             with_config(|config| config.retention_ms = Some(5)),
-            AlterTopicRequest {
-                retention_ms: Some(None),
-                ..base()
-            },
+            base().with_retention_ms(Some(None)),
         ),
         (
             "retention.bytesPerPartition",
             with_config(|config| config.retention_bytes = Some(5)),
-            AlterTopicRequest {
-                retention_bytes: Some(None),
-                ..base()
-            },
+            base().with_retention_bytes(Some(None)),
         ),
         (
             "maxRecordBytes",
             with_config(|config| config.max_record_bytes = Some(5)),
-            AlterTopicRequest {
-                max_record_bytes: Some(None),
-                ..base()
-            },
+            base().with_max_record_bytes(Some(None)),
         ),
         (
             "uncleanElection",
             with_config(|config| config.unclean_election = true),
-            AlterTopicRequest {
-                unclean_election: Some(false),
-                ..base()
-            },
+            base().with_unclean_election(Some(false)),
         ),
         (
             "cleanupPolicy",
             with_config(|config| config.compact = true),
-            AlterTopicRequest {
-                compact: Some(false),
-                ..base()
-            },
+            base().with_compact(Some(false)),
         ),
     ];
     for (field, observed, request) in cases {

@@ -5,19 +5,19 @@ use crate::plan::desired::{listed, options};
 use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::admin::CreateTopicRequest;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
+use pubsub_core::wire::admin::TopicCreation;
+use pubsub_core::wire::error::{ProblemCode};
 use tracing::{info, warn};
 
 impl Pass<'_> {
     /// Creates the topic. Returns an outcome only if that failed.
-    pub(super) async fn create(&mut self, request: &CreateTopicRequest) -> Option<Found> {
-        let created = match self
-            .context
-            .brokers
-            .create(request, &options(&self.topic.spec, &[]))
-            .await
-        {
+    pub(super) async fn create(&mut self, request: &TopicCreation) -> Option<Found> {
+        let options = options(&self.topic.spec, &[]);
+        let request = request
+            .clone()
+            .with_partitioner(options.partitioner)
+            .with_dedup_window_ms(options.dedup_window_ms);
+        let created = match self.context.brokers.create(&request).await {
             Ok(created) => created,
             Err(error) => return Some(self.refused(&error)),
         };
@@ -64,10 +64,14 @@ impl Pass<'_> {
     /// Changes the topic. Returns an outcome only if that failed.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
         let options = options(&self.topic.spec, &change.differences);
+        let patch = change
+            .request
+            .clone()
+            .with_partitioner(options.partitioner)
+            .with_dedup_window_ms(options.dedup_window_ms);
         let sent = self.context.brokers.alter(
             &self.name,
-            &change.request,
-            &options,
+            &patch,
             &self.me.uid,
             change.take_ownership,
         );
@@ -125,23 +129,23 @@ impl Pass<'_> {
             let message = "the brokers did not accept the change in time; retrying".to_owned();
             return Found::new(Outcome::Pending(message), Again::BackOff);
         };
-        if problem.extended_code() == Some(ExtendedCode::QuotaExceeded) {
+        if problem.code() == ProblemCode::QuotaExceeded {
             return Found::new(
                 Outcome::Waiting(Obstacle::QuotaExceeded, problem.detail.to_string()),
                 Again::BackOff,
             );
         }
         let message = error.to_string();
-        match problem.code {
-            ErrorCode::TooFewBrokers => Found::new(
+        match problem.code() {
+            ProblemCode::TooFewBrokers => Found::new(
                 Outcome::Waiting(Obstacle::InsufficientBrokers, message),
                 Again::BackOff,
             ),
             // The topic changed since it was observed, or another change is in progress, so retry.
-            ErrorCode::TopicOwned
-            | ErrorCode::TopicExists
-            | ErrorCode::TopicNotFound
-            | ErrorCode::Conflict => Found::new(Outcome::Pending(message), Again::BackOff),
+            ProblemCode::TopicOwned
+            | ProblemCode::TopicExists
+            | ProblemCode::TopicNotFound
+            | ProblemCode::Conflict => Found::new(Outcome::Pending(message), Again::BackOff),
             _ => Found::new(Outcome::Rejected(message), Again::BackOff),
         }
     }

@@ -16,7 +16,7 @@ use crate::plan::Observed;
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -193,9 +193,9 @@ impl Pass<'_> {
                 .await;
         };
         let message = error.to_string();
-        match problem.code {
-            ErrorCode::TopicOwned => self.let_go().await,
-            ErrorCode::TopicNotEmpty => {
+        match problem.code() {
+            ProblemCode::TopicOwned => self.let_go().await,
+            ProblemCode::TopicNotEmpty => {
                 let text = format!(
                     "{message}; wait until it is empty, or set deletionPolicy to Delete or Retain"
                 );

@@ -19,7 +19,7 @@ use kube::api::{
 };
 use pubsub_client::Client;
 use pubsub_core::wire::admin::BrokerStanding;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tracing::debug;
@@ -217,7 +217,7 @@ impl Pass<'_> {
                 )
             }
             Step::Drain(id) => match cluster()?.drain(id).await {
-                Err(error) if error.code() == Some(ErrorCode::Conflict) => {
+                Err(error) if error.problem_code() == Some(ProblemCode::Conflict) => {
                     return found(
                         Phase::Blocked,
                         "DrainRefused",
@@ -254,7 +254,7 @@ impl Pass<'_> {
             }
             Step::Forget(id) => match cluster()?.forget(id).await {
                 // The broker's session has not ended yet.
-                Err(error) if error.code() == Some(ErrorCode::Conflict) => {
+                Err(error) if error.problem_code() == Some(ProblemCode::Conflict) => {
                     return found(Phase::Progressing, "Stopping", error.to_string());
                 }
                 other => {
@@ -276,7 +276,7 @@ impl Pass<'_> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),
             Ok(_) => anyhow::bail!("broker {id} is not drained after all"),
-            Err(error) if may_be_unknown && error.code() == Some(ErrorCode::UnknownBroker) => {
+            Err(error) if may_be_unknown && error.problem_code() == Some(ProblemCode::UnknownBroker) => {
                 Ok(())
             }
             Err(error) => {

@@ -13,7 +13,7 @@ use pubsub_core::amount;
 use pubsub_core::group::work::Condition;
 use pubsub_core::group::work::backoff::Backoff;
 use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use std::collections::BTreeMap;
 
@@ -262,15 +262,15 @@ pub(super) fn failed(error: &CallError) -> Outcome {
     let Some(problem) = error.problem() else {
         return Outcome::Unknown("BrokersUnreachable", away.to_owned());
     };
-    match problem.code {
-        ErrorCode::TopicNotFound => {
+    match problem.code() {
+        ProblemCode::TopicNotFound => {
             let text =
                 "the topic no longer exists on the brokers; wait until its Topic is ready again";
             Outcome::Refused("TopicMissing", text.to_owned())
         }
         // An older broker returns the first two codes itself. A newer broker returns `Unsupported`
         // while older ones remain.
-        ErrorCode::MethodNotAllowed | ErrorCode::RouteNotFound | ErrorCode::Unsupported => {
+        ProblemCode::MethodNotAllowed | ProblemCode::RouteNotFound | ProblemCode::Unsupported => {
             let text = "a broker of an older release does not support these settings: upgrade all brokers and wait ten minutes";
             Outcome::Refused("OlderBroker", text.to_owned())
         }

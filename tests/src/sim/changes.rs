@@ -4,7 +4,7 @@ use super::faults::{begin, one_ordinary, restart, someone};
 use super::world::{Flow, World};
 use pubsub_core::control::Command;
 use pubsub_core::ids::{BrokerId, TopicName};
-use pubsub_core::wire::admin::AlterTopicRequest;
+use pubsub_core::wire::admin::TopicPatch;
 
 /// Moves replicas, changes replication factors, drains brokers and reverts these changes, mixed
 /// with faults of every kind.
@@ -82,16 +82,12 @@ fn small(world: &mut World, below: u64) -> u32 {
     u32::try_from(world.rng.below(below)).expect("a small number")
 }
 
-fn resized(world: &mut World, min_isr: u32) -> AlterTopicRequest {
+fn resized(world: &mut World, min_isr: u32) -> TopicPatch {
     let replication_factor = Some(min_isr + small(world, 3));
     // If the request omits `min_isr` and the topic has the default `min_isr`, that value changes
     // along with the replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
-    AlterTopicRequest {
-        replication_factor,
-        min_isr,
-        ..AlterTopicRequest::default()
-    }
+    TopicPatch::default().with_replication_factor(replication_factor).with_min_isr(min_isr)
 }
 
 /// Returns between `least` and three distinct brokers, in random order.

@@ -7,7 +7,7 @@ use pubsub_core::control::{self, Event, Hard, Outcome, Refusal, Ticket};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition;
-use pubsub_core::wire::internal::Message;
+use pubsub_core::peer::messages::Message;
 
 impl World {
     /// Passes one input to a broker's control plane and performs the resulting actions.

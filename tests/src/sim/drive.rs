@@ -13,7 +13,7 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, Acks, AppendError, Appended, ReplicaView, Role};
 use pubsub_core::record::Batch;
 use pubsub_core::rules::Weakening;
-use pubsub_core::wire::admin::TopicSettings;
+use pubsub_core::wire::admin::TopicPatch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -296,12 +296,7 @@ impl World {
         Command::CreateTopic {
             name: TopicName::try_from(name).expect("scripts use valid names"),
             id: TopicId(self.rng.uuid()),
-            settings: TopicSettings {
-                partitions: Some(partitions),
-                replication_factor: Some(replication_factor),
-                min_isr: Some(min_isr),
-                ..TopicSettings::default()
-            },
+            settings: TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(replication_factor)).with_min_isr(Some(min_isr)),
             leader: None,
             take_ownership: false,
         }

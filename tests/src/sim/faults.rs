@@ -6,7 +6,7 @@ use super::world::{Flow, World};
 use pubsub_core::control::Input;
 use pubsub_core::control::gossip::{GossipEntry, GossipMessage};
 use pubsub_core::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId};
-use pubsub_core::wire::internal::Message;
+use pubsub_core::peer::messages::Message;
 
 /// Injects crashes, shutdowns, pauses, partitions, slow and failing disks, lost volumes, lossy and
 /// slow links, and false data from discovery and gossip (D1), with pauses between the faults.

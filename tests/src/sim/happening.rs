@@ -4,7 +4,7 @@ use super::coordinators::GroupInput;
 use super::network::Packet;
 use super::transactors;
 use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::internal::ReplicateReply;
+use pubsub_core::peer::messages::ReplicateReply;
 use pubsub_core::{control, partition};
 use std::cmp::Ordering;
 

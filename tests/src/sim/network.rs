@@ -6,7 +6,7 @@ use pubsub_core::contact::Membership;
 use pubsub_core::ids::{BrokerId, ClusterId, StorageId};
 use pubsub_core::partition::{RequestId, Role};
 use pubsub_core::peer::notice::Notice;
-use pubsub_core::wire::internal::{Message, ReplicateReply, ReplicateRequest};
+use pubsub_core::peer::messages::{Message, ReplicateReply, ReplicateRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;

@@ -9,7 +9,7 @@ use pubsub_core::control;
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, ReplicaView, RequestId};
-use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest, misdirected};
+use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest, misdirected};
 
 /// How long a leader waits for the response to a push, in milliseconds.
 const PUSH_TIMEOUT_MS: u64 = 1_000;

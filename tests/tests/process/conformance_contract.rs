@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
 use pubsub_core::limits::{self, BODY_BYTES_MAX, RECORD_BYTES_MAX};
 use pubsub_core::record::{BatchBuilder, ValueKind};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::shared::{Common, Shared};
 use pubsub_tests::cluster::topic::{Topic, unique};
@@ -22,122 +22,122 @@ use std::time::Duration;
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 /// Errors that need an injected fault, each with the test that covers it.
-const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
+const SHOWN_ELSEWHERE: &[(ProblemCode, &str, &str)] = &[
     (
-        ErrorCode::Internal,
+        ProblemCode::Internal,
         "broker/src/http.rs",
         "a_panic_is_answered_as_a_problem",
     ),
     (
-        ErrorCode::ForeignOrigin,
+        ProblemCode::ForeignOrigin,
         "broker/src/http.rs",
         "a_page_from_elsewhere_is_told_what_would_let_it_in",
     ),
     (
-        ErrorCode::Unauthenticated,
+        ProblemCode::Unauthenticated,
         "tests/tests/process/access.rs",
         "every_operation_is_done_for_those_who_may_and_for_nobody_else",
     ),
     (
-        ErrorCode::Forbidden,
+        ProblemCode::Forbidden,
         "tests/tests/process/access.rs",
         "every_operation_is_done_for_those_who_may_and_for_nobody_else",
     ),
     (
-        ErrorCode::CorruptRecord,
+        ProblemCode::CorruptRecord,
         "broker/src/http/serve/error.rs",
         "a_damaged_batch_is_named",
     ),
     (
-        ErrorCode::Overloaded,
+        ProblemCode::Overloaded,
         "broker/src/http/serve/error.rs",
         "who_is_too_many_is_told_when_to_come_back",
     ),
     (
-        ErrorCode::BrokerUnreachable,
+        ProblemCode::BrokerUnreachable,
         "broker/src/service/error.rs",
         "a_refused_connection_is_definite",
     ),
     (
-        ErrorCode::OutcomeUnknown,
+        ProblemCode::OutcomeUnknown,
         "broker/src/service/error.rs",
         "a_connection_cut_after_sending_is_ambiguous",
     ),
     (
-        ErrorCode::CommitTimeout,
+        ProblemCode::CommitTimeout,
         "tests/tests/process/faults.rs",
         "seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_once",
     ),
     (
-        ErrorCode::Unavailable,
+        ProblemCode::Unavailable,
         "tests/tests/process/conformance_contract.rs",
         "a_broker_without_a_cluster_refuses_everything_for_certain",
     ),
     (
-        ErrorCode::NotEnoughReplicas,
+        ProblemCode::NotEnoughReplicas,
         "tests/tests/process/conformance_contract.rs",
         "publishes_are_refused_for_certain_without_replicas_or_room",
     ),
     (
-        ErrorCode::StorageFull,
+        ProblemCode::StorageFull,
         "tests/tests/process/conformance_contract.rs",
         "publishes_are_refused_for_certain_without_replicas_or_room",
     ),
 ];
 
 /// Like `SHOWN_ELSEWHERE`, for errors of one specific operation.
-const SHOWN_ELSEWHERE_OF: &[(&str, ErrorCode, &str, &str)] = &[
+const SHOWN_ELSEWHERE_OF: &[(&str, ProblemCode, &str, &str)] = &[
     (
         "POST /groups/{group}/redrive",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "tests/tests/process/redrive/records.rs",
         "the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven",
     ),
     (
         "GET /topics/{topic}/records",
-        ErrorCode::RecordTooLarge,
+        ProblemCode::RecordTooLarge,
         "tests/tests/process/records/large.rs",
         "a_binary_reader_gets_a_large_batch_only_if_it_announces_that_it_can",
     ),
     (
         "GET /topics/{topic}/stream",
-        ErrorCode::GroupBusy,
+        ProblemCode::GroupBusy,
         "core/src/group/membership/tests.rs",
         "a_group_that_does_not_fit_one_record_takes_no_more_members",
     ),
     (
         "GET /topics/{topic}/stream",
-        ErrorCode::MemberFenced,
+        ProblemCode::MemberFenced,
         "tests/tests/process/conformance.rs",
         "of_two_consumers_with_one_name_the_later_one_reads_and_the_former_stops_for_good",
     ),
     (
         "POST /admin/topics",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "core/src/control/policy.rs",
         "the_wanted_leader_gets_the_first_partition_and_must_be_alive",
     ),
     (
         "POST /admin/topics/{name}/replicas",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "core/src/control/moves/tests.rs",
         "what_can_not_be_done_is_refused",
     ),
     (
         "POST /admin/topics/{name}/replicas/{broker}",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "core/src/control/moves/tests.rs",
         "what_can_not_be_done_is_refused",
     ),
     (
         "POST /admin/topics/{name}/reassign",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "core/src/control/moves/tests.rs",
         "what_can_not_be_done_is_refused",
     ),
     (
         "PATCH /admin/topics/{name}",
-        ErrorCode::Conflict,
+        ProblemCode::Conflict,
         "core/src/control/moves/tests.rs",
         "what_can_not_be_done_is_refused",
     ),
@@ -207,14 +207,14 @@ impl Operation {
     }
 
     /// Returns the error codes that the description lists, each with its status.
-    fn errors(&self) -> BTreeSet<(u16, ErrorCode)> {
+    fn errors(&self) -> BTreeSet<(u16, ProblemCode)> {
         let mut named = BTreeSet::new();
         for (status, answer) in self.described["responses"].as_object().unwrap() {
             let text = answer["description"].as_str().unwrap();
             let words: BTreeSet<&str> = text
                 .split(|c: char| !c.is_ascii_uppercase() && c != '_')
                 .collect();
-            let codes = ErrorCode::ALL
+            let codes = ProblemCode::ALL
                 .iter()
                 .filter(|code| words.contains(code.as_str()));
             named.extend(codes.map(|code| (status.parse::<u16>().unwrap(), *code)));
@@ -388,7 +388,7 @@ impl World {
             content,
         };
         let mut cases = vec![case("VALIDATION_FAILED", "?nonsense=1", Content::default())];
-        if operation.errors().contains(&(413, ErrorCode::BodyTooLarge)) {
+        if operation.errors().contains(&(413, ProblemCode::BodyTooLarge)) {
             let content = good_body(operation).with("content-encoding", "br");
             cases.push(case("UNSUPPORTED_MEDIA_TYPE", "", content));
         }
@@ -1617,7 +1617,7 @@ fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, Str
     assert!(answer.status >= 400, "{answer}");
     let problem = answer.problem();
     assert_eq!(problem["code"], case.expected, "{answer}");
-    let Some(code) = ErrorCode::ALL
+    let Some(code) = ProblemCode::ALL
         .iter()
         .copied()
         .find(|code| code.as_str() == case.expected)
@@ -1975,7 +1975,7 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
     // Skip the recovery operations. They are meant for brokers that can't join their cluster, so
     // they work without a cluster.
     let needs_one = |operation: &&Operation| {
-        operation.errors().contains(&(503, ErrorCode::Unavailable))
+        operation.errors().contains(&(503, ProblemCode::Unavailable))
             && !operation.path.ends_with("/found-anew")
             && !operation.path.ends_with("/recover")
     };

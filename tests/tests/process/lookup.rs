@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use pubsub_client::Client;
 use pubsub_client::transport::segment;
 use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, LOOKUP_KEY_BYTES_MAX};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::{Shared, alone};
@@ -186,8 +186,8 @@ async fn any_key_is_found_by_its_url_by_the_client_and_by_the_command() {
     }
     assert!(client.get(&topic.name, "absent").await.unwrap().is_none());
     assert_eq!(
-        client.get("no-such-topic", "a").await.unwrap_err().code(),
-        Some(ErrorCode::TopicNotFound)
+        client.get("no-such-topic", "a").await.unwrap_err().problem_code(),
+        Some(ProblemCode::TopicNotFound)
     );
     let too_long = BASE64_URL_SAFE_NO_PAD.encode([0; LOOKUP_KEY_BYTES_MAX + 1]);
     for rest in [

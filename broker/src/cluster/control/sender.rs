@@ -8,7 +8,7 @@ use bytes::Bytes;
 use pubsub_core::control::Input;
 use pubsub_core::ids::ClusterId;
 use pubsub_core::limits::{MESSAGES_BYTES_MAX, MESSAGES_MAX};
-use pubsub_core::wire::internal::{Message, MessageBundle, PeerHeader};
+use pubsub_core::peer::messages::{Message, MessageBundle, PeerHeader};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

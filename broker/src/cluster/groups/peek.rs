@@ -12,7 +12,7 @@ use pubsub_core::ids::{BrokerId, Offset, TopicName};
 use pubsub_core::limits::{WORK_PEEK_BYTES, WORK_PEEK_RECORDS};
 use pubsub_core::partition::Role;
 use pubsub_core::record::{Batch, Record};
-use pubsub_core::wire::link::Kind;
+use pubsub_core::peer::link::Kind;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;

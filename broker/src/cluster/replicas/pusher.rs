@@ -7,8 +7,8 @@ use bytes::Bytes;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::REPLICATE_BYTES_MAX;
 use pubsub_core::partition::Input;
-use pubsub_core::wire::internal::ReplicateRequest;
-use pubsub_core::wire::link::Kind;
+use pubsub_core::peer::messages::ReplicateRequest;
+use pubsub_core::peer::link::Kind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -24,7 +24,7 @@ pub(super) struct Pusher {
 impl Pusher {
     pub(super) async fn run(self, mut requests: mpsc::Receiver<ReplicateRequest>) {
         while let Some(request) = requests.recv().await {
-            let body = pubsub_core::wire::replicate::encode(&request);
+            let body = pubsub_core::peer::replicate::encode(&request);
             self.metrics
                 .bytes_pushed
                 .inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));

@@ -11,7 +11,7 @@ use axum::response::Response;
 use pubsub_core::control::Refusal;
 use pubsub_core::limits::{BATCH_PARTITIONS_MAX, TOPICS_BATCH_MAX};
 use pubsub_core::wire::admin::{
-    CreateTopicRequest, CreateTopicsRequest, TopicResult, TopicsCreated, WithOptions,
+    TopicCreation, TopicCreations, TopicResult, TopicsCreated,
 };
 use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
@@ -20,7 +20,7 @@ use serde_json::Value;
 /// One topic of the request: its name as the client sent it, and the result of parsing it.
 struct Item {
     given: String,
-    wanted: ServiceResult<WithOptions<CreateTopicRequest>>,
+    wanted: ServiceResult<TopicCreation>,
 }
 
 /// The request body with its items still unparsed, so that one invalid item does not fail the
@@ -33,7 +33,7 @@ struct Items {
 
 /// Creates several topics. Valid ones are committed together, and each invalid one is rejected individually.
 #[utoipa::path(
-    post, path = "/admin/topics:batch", tag = "admin", request_body = CreateTopicsRequest,
+    post, path = "/admin/topics:batch", tag = "admin", request_body = TopicCreations,
     params(
         ("take_ownership" = Option<bool>, Query, description = "Same as for `POST /admin/topics`"),
     ),
@@ -54,11 +54,7 @@ pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> Service
         take,
     ) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let items = items(whole.json()?)?.into_iter();
-    let change = |WithOptions {
-                      request, options, ..
-                  }| {
-        creation(request, None, take, "body").map(|change| change.with(options.into()))
-    };
+    let change = |request| creation(request, None, take, "body");
     let items: Vec<_> = items
         .map(|item| (item.given, item.wanted.and_then(change)))
         .collect();
@@ -133,14 +129,13 @@ fn item(index: u32, value: Value) -> Item {
         .to_owned();
     let place = index.to_string();
     let read = || {
-        let body: WithOptions<CreateTopicRequest> = read_value(value, &["body", "topics", &place])?;
-        let request = &body.request;
+        let request: TopicCreation = read_value(value, &["body", "topics", &place])?;
         check_bounds(
             request.partitions,
             request.replication_factor,
             request.min_isr,
         )?;
-        Ok(body)
+        Ok(request)
     };
     Item {
         given,

@@ -15,7 +15,7 @@ use pubsub_core::limits::{
 };
 use pubsub_core::peer::Applied;
 use pubsub_core::record::Compression;
-use pubsub_core::wire::admin::{CreateTopicRequest, Partitioner, TopicCreated, WithOptions};
+use pubsub_core::wire::admin::{TopicCreation, Partitioner, TopicCreated};
 use pubsub_core::wire::error::Problem;
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ use tokio::time::Instant;
         ("wait" = Option<String>, Query, description = "`ready`: respond once every partition has a leader and all replicas are in sync"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the owner of an existing topic with the `owner` in the body"),
     ),
-    request_body(content = Option<CreateTopicRequest>, description = "Settings can be given in this body, as query parameters, or both"),
+    request_body(content = Option<TopicCreation>, description = "Settings can be given in this body, as query parameters, or both"),
     responses(
         (status = 200, description = "The topic is committed by a majority of the voting brokers, and is \
             known to this broker", body = TopicCreated),
@@ -67,11 +67,9 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
         .unwrap_or(false);
     let take_ownership = query.flag("take_ownership");
     let owner_uid = query.text("owner_uid").map(str::to_owned);
-    let WithOptions {
-        request, options, ..
-    } = asked(&whole, query)?;
+    let request = asked(&whole, query)?;
     let name = request.name.clone();
-    let change = creation(request, owner_uid, take_ownership, "query")?.with(options.into());
+    let change = creation(request, owner_uid, take_ownership, "query")?;
     let (outcome, image) = app.change(&whole.cx, change, deadline).await?;
     let ready = if ready {
         Some(wait_ready(&app, outcome.topic, deadline).await)
@@ -112,8 +110,8 @@ pub(super) fn created(
 }
 
 /// Builds a creation request from the body and the query string.
-fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<CreateTopicRequest>> {
-    let mut body = WithOptions::<CreateTopicRequest>::default();
+fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
+    let mut request = TopicCreation::default();
     if !whole.body.iter().all(u8::is_ascii_whitespace) {
         // A name in the query is enough, and the body need not repeat it.
         let mut fields: serde_json::Map<String, serde_json::Value> = whole.json()?;
@@ -122,12 +120,11 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<Creat
         if !name.is_empty() || !fields.contains_key("name") {
             fields.insert("name".to_owned(), name.into());
         }
-        body = read_value(serde_json::Value::from(fields), &["body"])?;
+        request = read_value(serde_json::Value::from(fields), &["body"])?;
     }
-    body.options.partitioner = partitioner(&mut query).or(body.options.partitioner);
+    request.partitioner = partitioner(&mut query).or(request.partitioner);
     let window_ms = query.number("dedup_window_ms", 1, DEDUP_WINDOW_MS_MAX);
-    body.options.dedup_window_ms = window_ms.map(Some).or(body.options.dedup_window_ms);
-    let request = &mut body.request;
+    request.dedup_window_ms = window_ms.map(Some).or(request.dedup_window_ms);
     match query.text("name") {
         Some(name) => request.name = name.to_owned(),
         None if request.name.is_empty() => drop(query.required("name")),
@@ -177,7 +174,7 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<Creat
         request.replication_factor,
         request.min_isr,
     )?;
-    Ok(body)
+    Ok(request)
 }
 
 /// Reads the parameter `partitioner`.
@@ -213,7 +210,7 @@ mod tests {
     use http::HeaderMap;
     use pubsub_core::wire::error::Detail;
 
-    fn asked(uri: &str, body: &'static str) -> ServiceResult<CreateTopicRequest> {
+    fn asked(uri: &str, body: &'static str) -> ServiceResult<TopicCreation> {
         let whole = Whole {
             uri: uri.parse().unwrap(),
             headers: HeaderMap::new(),
@@ -221,7 +218,7 @@ mod tests {
             cx: crate::service::context::SYSTEM.clone(),
             _lease: Default::default(),
         };
-        super::asked(&whole, whole.query()).map(|body| body.request)
+        super::asked(&whole, whole.query())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
-use pubsub_core::wire::error::{ErrorCode, ExtendedCode, PROBLEM_JSON};
+use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{
     AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type,
@@ -51,39 +51,39 @@ pub(super) fn complete(openapi: &mut OpenApi) {
         let open = OPEN.contains(&path.as_str());
         for operation in all(item) {
             if !open {
-                also(operation, ErrorCode::Unauthenticated);
-                also(operation, ErrorCode::Forbidden);
-                also_extended(operation, ExtendedCode::RateLimited);
+                also(operation, ProblemCode::Unauthenticated);
+                also(operation, ProblemCode::Forbidden);
+                also_extended(operation, ProblemCode::RateLimited);
             }
             if !local {
-                also(operation, ErrorCode::Unavailable);
+                also(operation, ProblemCode::Unavailable);
             }
-            also(operation, ErrorCode::Internal);
-            also(operation, ErrorCode::ValidationFailed);
+            also(operation, ProblemCode::Internal);
+            also(operation, ProblemCode::ValidationFailed);
             describe_path(operation, path);
             name_media_type(operation);
             show_bytes(operation);
         }
         for operation in changes(item) {
             if !local {
-                also(operation, ErrorCode::OutcomeUnknown);
+                also(operation, ProblemCode::OutcomeUnknown);
             }
-            also(operation, ErrorCode::ForeignOrigin);
+            also(operation, ProblemCode::ForeignOrigin);
             if ADDING.contains(&path.as_str()) && operation.request_body.is_some() {
-                also_extended(operation, ExtendedCode::QuotaExceeded);
+                also_extended(operation, ProblemCode::QuotaExceeded);
             }
             if admin {
-                also(operation, ErrorCode::BrokerUnreachable);
-                also(operation, ErrorCode::Overloaded);
+                also(operation, ProblemCode::BrokerUnreachable);
+                also(operation, ProblemCode::Overloaded);
                 has_timeout(operation);
             }
             if path == "/admin/topics" || path.starts_with("/admin/topics/{name}") {
-                also(operation, ErrorCode::TopicOwned);
+                also(operation, ProblemCode::TopicOwned);
                 minds_owner(operation);
             }
             if operation.request_body.is_some() || !WITHOUT_BODY.contains(&path.as_str()) {
-                also(operation, ErrorCode::BodyTooLarge);
-                also(operation, ErrorCode::UnsupportedMediaType);
+                also(operation, ProblemCode::BodyTooLarge);
+                also(operation, ProblemCode::UnsupportedMediaType);
             }
         }
         if path == "/topics/{topic}/publish"
@@ -126,10 +126,10 @@ fn describe_path(operation: &mut Operation, path: &str) {
         && !path.contains("/keys/")
         && !path.contains("}/delayed")
     {
-        also(operation, ErrorCode::PartitionNotFound);
+        also(operation, ProblemCode::PartitionNotFound);
     }
     if path.contains("{topic}") || path.contains("/topics/{name}") {
-        also(operation, ErrorCode::TopicNotFound);
+        also(operation, ProblemCode::TopicNotFound);
     }
 }
 
@@ -274,11 +274,11 @@ fn all(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
     .flatten()
 }
 
-fn also(operation: &mut Operation, code: ErrorCode) {
+fn also(operation: &mut Operation, code: ProblemCode) {
     add_code(operation, code.status(), code.as_str());
 }
 
-fn also_extended(operation: &mut Operation, code: ExtendedCode) {
+fn also_extended(operation: &mut Operation, code: ProblemCode) {
     add_code(operation, code.status(), code.as_str());
 }
 

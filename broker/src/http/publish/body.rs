@@ -14,7 +14,7 @@ use pubsub_core::wire::client::{
     BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER,
     PRODUCER_SEQ_HEADER, RECORD_HEADER_PREFIX,
 };
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ impl Body<'_> {
                 check(record.key, record.headers, (record.kind, record.value))
             }),
         };
-        checked.map_err(|detail| ServiceError::new(ErrorCode::RecordTooLarge, detail))
+        checked.map_err(|detail| ServiceError::new(ProblemCode::RecordTooLarge, detail))
     }
 }
 
@@ -158,7 +158,7 @@ pub(super) fn read<'a>(
         let detail = format!(
             "the record has {size} bytes of key, headers and value; the limit is {most} (max_record_bytes)"
         );
-        return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));
+        return Err(ServiceError::new(ProblemCode::RecordTooLarge, detail));
     }
     Ok(body)
 }
@@ -210,7 +210,7 @@ fn parse<'a>(
             let detail = format!(
                 "{other} is not supported; use application/json, {NDJSON}, application/octet-stream, text/plain or {BATCH_MEDIA_TYPE}"
             );
-            Err(ServiceError::new(ErrorCode::UnsupportedMediaType, detail))
+            Err(ServiceError::new(ProblemCode::UnsupportedMediaType, detail))
         }
     }
 }
@@ -363,7 +363,7 @@ mod tests {
         headers
     }
 
-    fn refused(media: &'static str, body: &[u8]) -> ErrorCode {
+    fn refused(media: &'static str, body: &[u8]) -> ProblemCode {
         let (headers, body) = (
             headers(&[("content-type", media)]),
             Bytes::copy_from_slice(body),
@@ -437,19 +437,19 @@ mod tests {
 
     #[test]
     fn media_types_and_bodies_that_make_no_record_are_refused() {
-        assert_eq!(refused("image/png", b"x"), ErrorCode::UnsupportedMediaType);
-        assert_eq!(refused("text/plain", b"\xff"), ErrorCode::ValidationFailed);
+        assert_eq!(refused("image/png", b"x"), ProblemCode::UnsupportedMediaType);
+        assert_eq!(refused("text/plain", b"\xff"), ProblemCode::ValidationFailed);
         assert_eq!(
             refused("text/plain; charset=utf-16le", b"a\0"),
-            ErrorCode::ValidationFailed
+            ProblemCode::ValidationFailed
         );
         assert_eq!(
             refused(BATCH_MEDIA_TYPE, b"PSB1"),
-            ErrorCode::ValidationFailed
+            ProblemCode::ValidationFailed
         );
         assert_eq!(
             refused("application/octet-stream", &vec![0; RECORD_BYTES_MAX + 1]),
-            ErrorCode::RecordTooLarge
+            ProblemCode::RecordTooLarge
         );
     }
 
@@ -466,7 +466,7 @@ mod tests {
             let batch = builder.build(0, Default::default(), 0).unwrap();
             assert_eq!(
                 refused(BATCH_MEDIA_TYPE, batch.bytes()),
-                ErrorCode::ValidationFailed,
+                ProblemCode::ValidationFailed,
                 "{value:?}"
             );
         }
@@ -504,7 +504,7 @@ mod tests {
             let body = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap();
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();
-            assert_eq!(refused.code(), ErrorCode::RecordTooLarge, "{media}");
+            assert_eq!(refused.code(), ProblemCode::RecordTooLarge, "{media}");
             assert!(refused.to_string().contains("at most 7"), "{refused}");
         }
     }
@@ -532,7 +532,7 @@ mod tests {
             some.remove(missing);
             assert_eq!(
                 producer(&headers(&some)).unwrap_err().code(),
-                ErrorCode::ValidationFailed
+                ProblemCode::ValidationFailed
             );
         }
         for (at, bad) in [
@@ -545,7 +545,7 @@ mod tests {
             some[at].1 = bad;
             assert_eq!(
                 producer(&headers(&some)).unwrap_err().code(),
-                ErrorCode::ValidationFailed,
+                ProblemCode::ValidationFailed,
                 "{bad}"
             );
         }

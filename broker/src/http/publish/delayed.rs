@@ -15,7 +15,7 @@ use pubsub_core::ids::{At, TopicPartition};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::client::PRODUCER_ID_HEADER;
 use pubsub_core::wire::delayed::Scheduled;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -180,7 +180,7 @@ impl Publish<'_> {
                  {most} bytes",
                 batch.bytes().len()
             );
-            return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));
+            return Err(ServiceError::new(ProblemCode::RecordTooLarge, detail));
         };
         let waiting = waiting.with_receipts(batch.receipts());
         let left = self.deadline.saturating_duration_since(Instant::now());

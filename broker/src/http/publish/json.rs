@@ -7,7 +7,7 @@ use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
 use base64::Engine;
 use pubsub_core::limits::JSON_RECORDS_MAX;
 use pubsub_core::record::{Batch, KafkaForm, ValueKind, check_json_text};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -173,7 +173,7 @@ fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<
     let detail = format!(
         "record {which} has {bytes} bytes of key, headers and value; the limit is {most} (max_record_bytes)"
     );
-    Err(ServiceError::new(ErrorCode::RecordTooLarge, detail))
+    Err(ServiceError::new(ProblemCode::RecordTooLarge, detail))
 }
 
 /// The unvalidated fields of a record, or of a body with several records.
@@ -407,7 +407,7 @@ mod tests {
 
     fn refused(body: &[u8]) -> (String, Vec<String>) {
         let error = read_json(body, RECORD_BYTES_MAX).unwrap_err();
-        assert_eq!(error.code(), ErrorCode::ValidationFailed);
+        assert_eq!(error.code(), ProblemCode::ValidationFailed);
         let Detail::Fields(fields) = error.0.detail.clone() else {
             panic!("a list")
         };
@@ -533,7 +533,7 @@ mod tests {
             read_json(large.as_bytes(), RECORD_BYTES_MAX)
                 .unwrap_err()
                 .code(),
-            ErrorCode::RecordTooLarge
+            ProblemCode::RecordTooLarge
         );
         for most in [
             body(&"x".repeat(RECORD_BYTES_MAX)),

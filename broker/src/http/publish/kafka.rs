@@ -1,12 +1,13 @@
 //! Publishes copies of Kafka records. A record with a `kafka` field is stored in a Kafka batch, so
 //! that both HTTP and Kafka readers see it as it originally was.
 
+use pubsub_core::feature::Feature;
 use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use pubsub_core::record::{Batch, BatchError, KAFKA_LEVEL};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::record::{Batch, BatchError};
+use pubsub_core::wire::error::ProblemCode;
 
 impl Publish<'_> {
     /// Checks that the records with a `kafka` field, if the body has any, can be stored in Kafka
@@ -30,12 +31,13 @@ impl Publish<'_> {
                 "a delayed record cannot have a kafka field: remove the kafka field, or the delay";
             return Err(ServiceError::field("value_error", &["body", "kafka"], msg));
         }
-        if Box::pin(self.app.await_level(KAFKA_LEVEL, self.deadline)).await {
+        if Box::pin(self.app.await_level(Feature::KafkaBatches, self.deadline)).await {
             return Ok(());
         }
         Err(unavailable(format!(
             "records with a kafka field are not accepted until the cluster enables newer features (feature \
-             level {KAFKA_LEVEL}): retry about ten minutes after all brokers have been upgraded"
+             level {}): retry about ten minutes after all brokers have been upgraded",
+Feature::KafkaBatches.level()
         )))
     }
 }
@@ -75,5 +77,5 @@ pub(super) fn in_form<'a>(
     plain
         .in_kafka_form(&forms)
         .and_then(within)
-        .map_err(|error| ServiceError::new(ErrorCode::RecordTooLarge, error.to_string()))
+        .map_err(|error| ServiceError::new(ProblemCode::RecordTooLarge, error.to_string()))
 }

@@ -10,7 +10,7 @@ use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder};
 use pubsub_core::wire::admin::Partitioner;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 
 /// The records of one partition, with the index of each in the request.
@@ -152,7 +152,7 @@ fn too_large(count: u32, length: usize, config: &TopicConfig) -> ServiceError {
              {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes{alone}"
         )
     };
-    ServiceError::new(ErrorCode::RecordTooLarge, detail)
+    ServiceError::new(ProblemCode::RecordTooLarge, detail)
 }
 
 #[cfg(test)]

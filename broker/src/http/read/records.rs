@@ -22,7 +22,7 @@ use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled,
 };
-use pubsub_core::wire::error::{ErrorCode, Problem};
+use pubsub_core::wire::error::{ProblemCode, Problem};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -76,7 +76,7 @@ fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
         batch.base_offset(),
         batch.bytes().len()
     );
-    Err(ServiceError::new(ErrorCode::RecordTooLarge, detail).partition(partition))
+    Err(ServiceError::new(ProblemCode::RecordTooLarge, detail).partition(partition))
 }
 
 /// The options of a read request.

@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use http_body_util::BodyExt;
 use pubsub_core::limits::{BODY_BYTES_MAX, BODY_DISCARDED_MAX, BODY_TIMEOUT_MS};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::convert::Infallible;
@@ -272,12 +272,12 @@ async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Erro
 
 fn no_room() -> ServiceError {
     let detail = "this broker's memory for requests is full, so the request was not processed; retry later or use another broker";
-    ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
+    ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
 fn body_too_large() -> ServiceError {
     let detail = format!("the limit for a body is {BODY_BYTES_MAX} bytes; send several requests");
-    ServiceError::new(ErrorCode::BodyTooLarge, detail)
+    ServiceError::new(ProblemCode::BodyTooLarge, detail)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use http::{HeaderMap, HeaderValue};
 use pubsub_core::ids::ClusterId;
 use pubsub_core::wire::client::CLUSTER_ID_HEADER;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use uuid::Uuid;
 
 /// Rejects a request that is meant for a cluster other than `own`.
@@ -31,7 +31,7 @@ pub(crate) fn check(headers: &HeaderMap, own: Option<ClusterId>) -> ServiceResul
             let detail = format!(
                 "the request is for cluster {meant}, but this broker belongs to cluster {own}"
             );
-            let mut error = ServiceError::new(ErrorCode::Conflict, detail);
+            let mut error = ServiceError::new(ProblemCode::Conflict, detail);
             error.0.ambiguous = Some(false);
             Err(error)
         }

@@ -6,7 +6,7 @@ use async_compression::tokio::bufread::{GzipDecoder, ZstdDecoder};
 use axum::body::Body;
 use futures::TryStreamExt;
 use http::{HeaderMap, header};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::io::Error;
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -49,7 +49,7 @@ pub(crate) fn decoded(body: Body, headers: &mut HeaderMap) -> ServiceResult<Body
             let detail = format!(
                 "Content-Encoding {other:?} is not supported; use gzip or zstd, or omit it"
             );
-            Err(ServiceError::new(ErrorCode::UnsupportedMediaType, detail))
+            Err(ServiceError::new(ProblemCode::UnsupportedMediaType, detail))
         }
     }
 }

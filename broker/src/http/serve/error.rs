@@ -3,7 +3,7 @@
 use crate::service::error::ServiceError;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use pubsub_core::wire::error::{ErrorCode, PROBLEM_JSON};
+use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON};
 
 impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {
@@ -37,7 +37,7 @@ impl IntoResponse for ServiceError {
 pub(crate) async fn no_route(method: Method, uri: Uri) -> ServiceError {
     let path: String = uri.path().chars().take(200).collect();
     ServiceError::new(
-        ErrorCode::RouteNotFound,
+        ProblemCode::RouteNotFound,
         format!("Not Found: there is no {method} {path}; /docs lists the routes"),
     )
 }
@@ -46,7 +46,7 @@ pub(crate) async fn no_route(method: Method, uri: Uri) -> ServiceError {
 pub(crate) async fn no_method(method: Method, uri: Uri) -> ServiceError {
     let path: String = uri.path().chars().take(200).collect();
     ServiceError::new(
-        ErrorCode::MethodNotAllowed,
+        ProblemCode::MethodNotAllowed,
         format!("Method Not Allowed: {path} does not support {method}; see /docs"),
     )
 }
@@ -54,7 +54,7 @@ pub(crate) async fn no_method(method: Method, uri: Uri) -> ServiceError {
 /// Returns the response for a request whose handler panicked.
 pub(crate) fn panicked(_: Box<dyn std::any::Any + Send + 'static>) -> Response {
     ServiceError::new(
-        ErrorCode::Internal,
+        ProblemCode::Internal,
         "the broker hit an internal error while handling the request; its log has the cause",
     )
     .into_response()

@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Uri, header};
 use pubsub_core::control::image::Image;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ pub(crate) async fn refuse_foreign(
         "web pages from the origin {origin} are not allowed to make changes; to allow them, add the origin \
          to PUBSUB_CORS_ORIGINS on every broker"
     );
-    ServiceError::new(ErrorCode::ForeignOrigin, detail).into_response()
+    ServiceError::new(ProblemCode::ForeignOrigin, detail).into_response()
 }
 
 impl Origins {

@@ -2,7 +2,7 @@
 
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::limits::STALLED_MS_MAX;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ impl Slots {
                  another broker"
             );
             return Err(
-                ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(COME_BACK_MS)
+                ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(COME_BACK_MS)
             );
         }
         let number = open.next;

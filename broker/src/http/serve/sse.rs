@@ -58,7 +58,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use http_body_util::BodyExt;
-    use pubsub_core::wire::error::ErrorCode;
+    use pubsub_core::wire::error::ProblemCode;
 
     fn headers(accept: &'static str, agent: &'static str) -> HeaderMap {
         let (accept, agent) = (
@@ -76,9 +76,9 @@ mod tests {
         ));
         assert!(browser && !is_event_source(&headers("text/event-stream", "curl/8.5.0")));
         assert!(!is_event_source(&headers("text/html", "Mozilla/5.0")));
-        let full = || Err(ServiceError::new(ErrorCode::Overloaded, "full").retry_after_ms(5_000));
+        let full = || Err(ServiceError::new(ProblemCode::Overloaded, "full").retry_after_ms(5_000));
         assert!(or_come_back(false, full()).is_err());
-        let missing = Err(ServiceError::new(ErrorCode::TopicNotFound, "no such topic"));
+        let missing = Err(ServiceError::new(ProblemCode::TopicNotFound, "no such topic"));
         assert!(
             or_come_back(browser, missing).is_err(),
             "that does not pass by itself"

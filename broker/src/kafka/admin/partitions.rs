@@ -7,7 +7,7 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::cluster::{CreatePartitions, NewPartitions, Outcome};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::admin::TopicSettings;
+use pubsub_core::wire::admin::TopicPatch;
 
 impl Conversation {
     pub(super) fn create_partitions(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
@@ -73,10 +73,7 @@ impl Admin {
             .flatten()
             .map(|brokers| broker_ids(brokers))
             .collect::<Result<_, _>>()?;
-        let settings = TopicSettings {
-            partitions: Some(count),
-            ..TopicSettings::default()
-        };
+        let settings = TopicPatch::default().with_partitions(Some(count));
         let change = Change::topic(
             topic.name,
             None,

@@ -12,7 +12,7 @@ use pubsub_core::kafka::answers::OfTopic;
 use pubsub_core::kafka::cluster::{self, AlterReassignments, Outcome};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::peer::TopicChange;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 impl Conversation {
     pub(super) fn alter_reassignments(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
@@ -58,7 +58,7 @@ impl Conversation {
         for (name, indices) in named {
             let topic = match service.topic_to_describe(&self.cx, &name) {
                 Ok(topic) => topic,
-                Err(error) if error.code() == ErrorCode::TopicNotFound => continue,
+                Err(error) if error.code() == ProblemCode::TopicNotFound => continue,
                 Err(error) => return Err(refused(&error, Code::InvalidRequest)),
             };
             let found = indices

@@ -8,7 +8,7 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::OfTopic;
 use pubsub_core::kafka::cluster::DeleteRecords;
 use pubsub_core::kafka::codec::{Reader, Writer};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 impl Conversation {
     pub(super) fn delete_records(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
@@ -57,10 +57,10 @@ impl Admin {
 
 fn code(error: &ServiceError) -> Code {
     match error.code() {
-        ErrorCode::OffsetOutOfRange => Code::OffsetOutOfRange,
-        ErrorCode::Conflict => Code::PolicyViolation,
-        ErrorCode::Unsupported => Code::UnsupportedVersion,
-        ErrorCode::OutcomeUnknown => Code::RequestTimedOut,
+        ProblemCode::OffsetOutOfRange => Code::OffsetOutOfRange,
+        ProblemCode::Conflict => Code::PolicyViolation,
+        ProblemCode::Unsupported => Code::UnsupportedVersion,
+        ProblemCode::OutcomeUnknown => Code::RequestTimedOut,
         _ => topic_code(error),
     }
 }

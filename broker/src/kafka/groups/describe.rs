@@ -9,7 +9,7 @@ use pubsub_core::ids::GroupId;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::{self, Described, Filter};
 use pubsub_core::kafka::{Api, Code};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 impl Conversation {
     /// Lists groups. Clients query every broker and merge the lists. On the outside port they know
@@ -88,8 +88,8 @@ async fn deleted(service: &Service, cx: &Context, name: &str) -> Code {
         return Code::None;
     };
     match (error.code(), error.0.status) {
-        (ErrorCode::GroupNotFound, _) => Code::GroupIdNotFound,
-        (ErrorCode::GroupNotEmpty, _) => Code::NonEmptyGroup,
+        (ProblemCode::GroupNotFound, _) => Code::GroupIdNotFound,
+        (ProblemCode::GroupNotEmpty, _) => Code::NonEmptyGroup,
         (_, 401 | 403) => Code::GroupAuthorizationFailed,
         _ => Code::CoordinatorNotAvailable,
     }

@@ -11,7 +11,7 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::names;
 use pubsub_core::kafka::transactions::admin::{self, Described, ListTransactions};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// The maximum number of transactional ids of one request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
@@ -146,9 +146,9 @@ fn abort_code(error: &ServiceError) -> Code {
     match error.code() {
         // `ClusterAuthorizationFailed` is the only authorization error that clients expect for this
         // request.
-        ErrorCode::Unauthenticated | ErrorCode::Forbidden => Code::ClusterAuthorizationFailed,
-        ErrorCode::Conflict => Code::InvalidTxnState,
-        ErrorCode::ProducerFenced => Code::InvalidProducerEpoch,
+        ProblemCode::Unauthenticated | ProblemCode::Forbidden => Code::ClusterAuthorizationFailed,
+        ProblemCode::Conflict => Code::InvalidTxnState,
+        ProblemCode::ProducerFenced => Code::InvalidProducerEpoch,
         _ => topic_code(error),
     }
 }

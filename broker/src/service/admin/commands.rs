@@ -9,7 +9,7 @@ use pubsub_core::control::rebalance::Rebalance;
 use pubsub_core::control::{self, Command, Extras, Refusal};
 use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 impl Service {
     /// Returns the replication factor of a topic that is created without one.
@@ -59,7 +59,7 @@ pub(super) async fn command(
         }
         Change::DeleteGrant(name) => {
             return Err(ServiceError::new(
-                ErrorCode::GrantNotFound,
+                ProblemCode::GrantNotFound,
                 format!("there is no grant {name:?}"),
             ));
         }
@@ -176,7 +176,7 @@ fn check_addition(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceR
             "already a replica"
         };
         return Err(ServiceError::new(
-            ErrorCode::InvalidReplicas,
+            ProblemCode::InvalidReplicas,
             format!("Broker {broker} is {what} of topic {name}"),
         ));
     }
@@ -191,7 +191,7 @@ fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceRe
         topic: id,
         partition: 0,
     });
-    let refused = |text: String| Err(ServiceError::new(ErrorCode::InvalidReplicas, text));
+    let refused = |text: String| Err(ServiceError::new(ProblemCode::InvalidReplicas, text));
     if first.is_some_and(|first| first.leader == Some(broker)) {
         return refused(
             "Cannot remove the owner. Reassign ownership first. Here, the owner means the broker that \

@@ -12,8 +12,8 @@ use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName, TopicPartition};
 use pubsub_core::peer::Request;
 use pubsub_core::wire::admin::{PartitionDescription, TopicDescription};
-use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::link::Kind;
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::peer::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -109,7 +109,7 @@ async fn require_no_delayed(
                 "{count} delayed publish(es) are pending for topic {name}, so the topic was not deleted; to \
                  delete the topic and its delayed records, omit if_empty"
             );
-            Err(ServiceError::new(ErrorCode::TopicNotEmpty, detail))
+            Err(ServiceError::new(ProblemCode::TopicNotEmpty, detail))
         }
         None => Err(unavailable(format!(
             "the broker cannot check right now whether topic {name} has delayed records, so nothing was \
@@ -145,7 +145,7 @@ fn not_empty(name: &TopicName, partition: u32, offsets: u64) -> ServiceError {
         "partition {partition} of topic {name} is not empty (it spans {offsets} offset(s)), so nothing was \
          deleted; to delete the topic and its records, omit if_empty"
     );
-    ServiceError::new(ErrorCode::TopicNotEmpty, detail).partition(partition)
+    ServiceError::new(ProblemCode::TopicNotEmpty, detail).partition(partition)
 }
 
 /// Returns a broker's description of a topic's partitions, or an empty list if it does not respond.

@@ -1,5 +1,6 @@
 //! Export and import of delayed records that are not due yet.
 
+use pubsub_core::backup;
 use super::{
     COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
     may_read, other_leader, retriable, settled_view,
@@ -13,7 +14,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, LOAD_BYTES_MAX};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 
 /// Returns one page of the delayed records that the caller may read.
@@ -70,7 +71,7 @@ async fn page(
     }
     let image = service.image().await?;
     let name_of = |id| image.topics.get(&id).map(|topic| topic.name.to_string());
-    Ok(DelayedPage::of(
+    Ok(backup::delayed_page(
         partition.partition,
         &batches,
         view.log_start..view.high_watermark,
@@ -98,8 +99,7 @@ pub(crate) async fn import(
     let (delays, known_at) = service
         .delay_topic(Instant::now() + COMMIT_WAIT / 4)
         .await?;
-    let batch = import
-        .to_batch(to, known_at, crate::clock::trusted_ms())
+    let batch = backup::delayed_import_batch(import, to, known_at, crate::clock::trusted_ms())
         .map_err(|error| invalid(&error))?;
     service.admit_publish(cx, name, batch.bytes().len())?;
     let end = u64::from(import.sequence) + u64::from(batch.count());
@@ -110,7 +110,7 @@ pub(crate) async fn import(
         Ok(_) => {}
         // Treat these errors as success. A producer's sequence numbers have no gaps, so if later
         // records are stored, these records are too.
-        Err(error) if error.code() == ErrorCode::DuplicateSequence => {}
+        Err(error) if error.code() == ProblemCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => return Err(retriable(error).partition(to.partition)),
     }

@@ -15,7 +15,7 @@ use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::limits::{GROUPS_TOPIC, LOAD_BYTES_MAX};
 use pubsub_core::peer::Request;
 use pubsub_core::record::{Batch, ValueKind};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 
 /// Returns one page of the progress that the caller may read.
@@ -109,7 +109,7 @@ pub(crate) async fn import(
             progress.partition
         );
         return Err(
-            ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(progress.partition)
+            ServiceError::new(ProblemCode::OffsetOutOfRange, detail).partition(progress.partition)
         );
     }
     let resource = format!(

@@ -16,7 +16,7 @@ use pubsub_core::partition::{AppendError, ReplicaView};
 use pubsub_core::peer::{ExportHead, Request};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::Batch;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 
 /// Returns a page of stored batches from the leader, or from an in-sync follower if the leader's
@@ -64,7 +64,7 @@ pub(crate) async fn export(
         (head, body, lease)
     };
     let corrupt = match page_of(leader).await {
-        Err(error) if error.code() == ErrorCode::CorruptRecord => error,
+        Err(error) if error.code() == ProblemCode::CorruptRecord => error,
         result => return result.map(counted),
     };
     let isr = service

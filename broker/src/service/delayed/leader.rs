@@ -8,8 +8,8 @@ use crate::service::error::{ServiceError, ServiceResult, append, unavailable};
 use pubsub_core::delay::listing::{DelayedQuery, Found};
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
-use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::link::write_head;
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::peer::link::write_head;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -133,5 +133,5 @@ pub(super) fn no_leader() -> ServiceError {
 pub(super) fn unconfirmed() -> ServiceError {
     let detail =
         "the cancellation was not confirmed, and may or may not take effect; repeat the request";
-    ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
 }

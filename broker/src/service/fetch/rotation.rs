@@ -18,7 +18,7 @@ use futures::stream::FuturesUnordered;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::peer::{Fetch, FetchPartition};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -124,7 +124,7 @@ impl Slot {
         if self
             .error
             .as_ref()
-            .is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord)
+            .is_none_or(|earlier| earlier.code() != ProblemCode::CorruptRecord)
         {
             self.error = Some(error);
         }

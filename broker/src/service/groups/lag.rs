@@ -5,7 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
 use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{GroupId, TopicPartition};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::LagTotal;
 
 /// Returns the lag over all partitions. For a group that does not exist yet, every record counts as
@@ -23,7 +23,7 @@ pub(crate) async fn total(
     cx.may_describe_topic(topic)?;
     let topic = service.user_topic(cx, topic).await?;
     let description = match service.describe_group(&group).await {
-        Err(error) if error.code() == ErrorCode::GroupNotFound => GroupDescription::default(),
+        Err(error) if error.code() == ProblemCode::GroupNotFound => GroupDescription::default(),
         described => described?,
     };
     // Read the end offsets after the group's progress. In the opposite order, progress made between

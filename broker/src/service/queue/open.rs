@@ -1,10 +1,11 @@
 //! Listing a group's open jobs, and retrying them immediately.
 
+use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
-use pubsub_core::group::work::jobs::{JOB_CONTROL_LEVEL, JobId, JobOperation, JobState};
+use pubsub_core::group::work::jobs::{JobId, JobOperation, JobState};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::WORK_OPEN_MAX;
@@ -35,7 +36,7 @@ pub(crate) async fn list(
     cx.may_consume(&topic, Some(&group))?;
     let topic = service.user_topic(cx, &topic).await?;
     service
-        .require_level(JOB_CONTROL_LEVEL, "listing jobs")
+        .require_level(Feature::JobControl, "listing jobs")
         .await?;
     let operation = JobOperation::List {
         state,
@@ -51,13 +52,10 @@ pub(crate) async fn list(
     else {
         return Err(unexpected_reply());
     };
-    Ok(JobList::new(
-        group.into(),
-        topic.name.to_string(),
-        jobs,
-        more,
-        crate::clock::trusted_ms(),
-    ))
+
+    let now_ms = crate::clock::trusted_ms();
+    let jobs = jobs.into_iter().map(|job| job.into_open_job(now_ms));
+    Ok(JobList::page(group.into(), topic.name.to_string(), jobs.collect(), more))
 }
 
 /// Ends the backoff of waiting jobs.
@@ -84,7 +82,7 @@ pub(crate) async fn retry(
         .iter()
         .try_for_each(|job| topic.partition(job.partition).map(drop))?;
     service
-        .require_level(JOB_CONTROL_LEVEL, "retrying jobs on request")
+        .require_level(Feature::JobControl, "retrying jobs on request")
         .await?;
     let operation = JobOperation::Retry(request.jobs);
     let request = GroupRequest::Jobs {

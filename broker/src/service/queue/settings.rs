@@ -1,5 +1,6 @@
 //! The settings of a group's queue on a topic.
 
+use pubsub_core::feature::Feature;
 use super::within;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -9,8 +10,6 @@ use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use futures::future::try_join_all;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::GroupRequest;
-use pubsub_core::group::work::dead_letters::ALL_DEAD_LETTERS_LEVEL;
-use pubsub_core::group::work::jobs::JOB_CONTROL_LEVEL;
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::{
@@ -47,13 +46,13 @@ pub(crate) async fn configure(
         service.allow_queues().await?;
         if request.dead_letters.is_some_and(|mode| !mode.is_own()) {
             service
-                .require_level(ALL_DEAD_LETTERS_LEVEL, "the setting dead_letters=all")
+                .require_level(Feature::AllDeadLetters, "the setting dead_letters=all")
                 .await?;
         }
         if controls_delivery(&request) {
             service
                 .require_level(
-                    JOB_CONTROL_LEVEL,
+                    Feature::JobControl,
                     "the settings paused, max_in_flight and backoff",
                 )
                 .await?;

@@ -1,12 +1,13 @@
 //! Listing a queue's dead letters.
 
+use pubsub_core::feature::Feature;
 use super::cursor::Position;
 use super::source::{Budget, Located, Source, locate};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::memory::Lease;
-use pubsub_core::group::redrive::{Letter, Marks, REDRIVE_LEVEL};
+use pubsub_core::group::redrive::{Letter, Marks};
 use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;
 use std::collections::BTreeMap;
@@ -76,8 +77,8 @@ pub(crate) async fn list(
         dead_letters,
     };
     let bounds = source.bounds(&[]).await?;
-    // Below `REDRIVE_LEVEL` the cluster does not support redrives, so there are no marks to fetch.
-    let marks = if service.reaches(REDRIVE_LEVEL) {
+    // Below `Feature::Redrive` the cluster does not support redrives, so there are no marks to fetch.
+    let marks = if service.reaches(Feature::Redrive) {
         source.marks(vec![]).await?
     } else {
         BTreeMap::new()

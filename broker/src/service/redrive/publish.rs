@@ -8,7 +8,7 @@ use pubsub_core::group::redrive::{Intent, Letter, Operation, Outcome};
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::record::{Batch, Producer};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -114,10 +114,10 @@ impl Source<'_> {
                 Ok(_) => {}
                 // A later batch was already appended. That happens only after this batch is
                 // committed, so there is nothing left to do.
-                Err(error) if error.code() == ErrorCode::ProducerFenced => {}
+                Err(error) if error.code() == ProblemCode::ProducerFenced => {}
                 // Another request has appended this batch with fewer records, and that version may
                 // not be committed yet.
-                Err(error) if error.code() == ErrorCode::OutOfOrder => {
+                Err(error) if error.code() == ProblemCode::OutOfOrder => {
                     return Err(unavailable(
                         "dead letters were deleted during the redrive; try again",
                     ));

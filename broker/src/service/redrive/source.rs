@@ -13,7 +13,7 @@ use pubsub_core::group::redrive::{LedgerId, Letter, Marks, Operation, Outcome};
 use pubsub_core::group::{GroupReply, GroupRequest};
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::limits::{REDRIVE_BATCH_BYTES, REDRIVE_REQUEST_RECORDS};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(super) async fn locate(
     cx.may_consume(&dead_letter_name, None)?;
     let dead_letters = match service.topic(cx, &dead_letter_name).await {
         Ok(found) => Some(found),
-        Err(error) if error.code() == ErrorCode::TopicNotFound => None,
+        Err(error) if error.code() == ProblemCode::TopicNotFound => None,
         Err(error) => return Err(error),
     };
     Ok(Located {

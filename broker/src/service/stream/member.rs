@@ -8,7 +8,7 @@ use crate::service::poll::COORDINATOR_WAIT;
 use futures::future::join_all;
 use pubsub_core::group::stream::{Commits, Readable};
 use pubsub_core::group::{GroupReply, GroupRequest, Held, Reader};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ impl Follower {
             {
                 // Joining is idempotent, so it is safe to retry.
                 Err(error)
-                    if error.code() == ErrorCode::OutcomeUnknown && Instant::now() < until =>
+                    if error.code() == ProblemCode::OutcomeUnknown && Instant::now() < until =>
                 {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
@@ -121,7 +121,7 @@ impl Follower {
         {
             match outcome {
                 Ok(_) => kept.push((partition, offset)),
-                Err(error) if error.code() == ErrorCode::MemberFenced => return Err(error),
+                Err(error) if error.code() == ProblemCode::MemberFenced => return Err(error),
                 Err(error) => {
                     tracing::debug!(%error, "could not commit the consumer offset of a client that \
                     is streaming records")

@@ -4,7 +4,7 @@ use crate::service::Service;
 use crate::service::admin::creation;
 use crate::service::context::Context;
 use pubsub_core::ids::TopicName;
-use pubsub_core::wire::admin::CreateTopicRequest;
+use pubsub_core::wire::admin::TopicCreation;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,10 +19,7 @@ impl Service {
         // Put the names that the caller may not create last. They are rejected every time, and must
         // not use up `TOPICS_MAX`.
         names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
-        let request = |name: &TopicName| CreateTopicRequest {
-            name: name.to_string(),
-            ..Default::default()
-        };
+        let request = |name: &TopicName| TopicCreation::named(name.to_string());
         let requests = names.iter().take(TOPICS_MAX).map(request);
         let changes: Vec<_> = requests
             .flat_map(|request| creation(request, None, false, "body"))

@@ -10,7 +10,7 @@ use pubsub_core::group::transactions::{
 };
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::record::transaction::ProducerEpoch;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 
 /// The action name in the audit log.
 pub(super) const ABORT: &str = "transaction.abort";
@@ -121,7 +121,7 @@ impl Service {
                 if is_abort && !matches!(it.state, State::PrepareAbort | State::CompleteAbort) =>
             {
                 let detail = "the transactional id has no open transaction: none has begun, or the last one was committed";
-                Err(ServiceError::new(ErrorCode::Conflict, detail))
+                Err(ServiceError::new(ProblemCode::Conflict, detail))
             }
             Ok(Outcome::Described(mut it)) => {
                 cx.hide_unseen_participants(&mut it.participants, &*self.image().await?);

@@ -2,6 +2,7 @@
 //! partition but unknown to every coordinator, for example after an unclean election that lost its
 //! marker. No timeout ends a hanging transaction.
 
+use pubsub_core::describe;
 use super::admin::ABORT;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -11,7 +12,7 @@ use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::peer::Request;
 use pubsub_core::record::transaction::ProducerEpoch;
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::transactions::{HangingTransaction, TransactionDetail, TransactionList};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +42,7 @@ impl Service {
         }
         let all = self.list_transactions(cx, true).await?;
         let image = self.image().await?;
-        let mut list = TransactionList::new(all, topic, &image);
+        let mut list = describe::transactions(all, topic, &image);
         if !self.has_transactions() {
             return Ok(list);
         }
@@ -81,12 +82,12 @@ impl Service {
         let image = self.image().await?;
         let unknown = || {
             ServiceError::new(
-                ErrorCode::Conflict,
+                ProblemCode::Conflict,
                 format!("transactional id {id} does not exist"),
             )
         };
         let aborted = self.abort_transaction(cx, id).await?.ok_or_else(unknown)?;
-        Ok(TransactionDetail::new(id, &aborted, &image))
+        Ok(describe::transaction(id, &aborted, &image))
     }
 
     /// Aborts the oldest open transaction of a partition, if that transaction begins at
@@ -115,7 +116,7 @@ impl Service {
             let detail = format!(
                 "{name}/{partition} is not blocked by a transaction at offset {first_offset}"
             );
-            return Err(ServiceError::new(ErrorCode::Conflict, detail));
+            return Err(ServiceError::new(ProblemCode::Conflict, detail));
         };
         self.abort_in_partition(cx, (name, partition), producer)
             .await?;

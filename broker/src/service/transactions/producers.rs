@@ -11,7 +11,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::AppendError;
 use pubsub_core::peer::Request;
 use pubsub_core::record::transaction::{Marker, ProducerEpoch};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
 /// Timeout for a request to a partition's leader.
@@ -95,7 +95,7 @@ impl Service {
                 // The usual authorization error would reveal the transactional id.
                 let detail = "aborting this transaction needs `manage` on its transactional id";
                 cx.audit_if_forbidden(ABORT, id.as_str(), async {
-                    Err(ServiceError::new(ErrorCode::Forbidden, detail))
+                    Err(ServiceError::new(ProblemCode::Forbidden, detail))
                 })
                 .await
             }
@@ -103,7 +103,7 @@ impl Service {
                 self.abort(cx, id.as_str(), Some(producer)).await.map(drop)
             }
             Some((_, State::PrepareCommit, _)) => Err(ServiceError::new(
-                ErrorCode::Conflict,
+                ProblemCode::Conflict,
                 "the transaction is being committed",
             )),
             Some((_, State::PrepareAbort, _)) => Ok(()),
@@ -164,7 +164,7 @@ fn not_leader(at: TopicPartition) -> ServiceError {
 
 fn other_epoch() -> ServiceError {
     ServiceError::new(
-        ErrorCode::ProducerFenced,
+        ProblemCode::ProducerFenced,
         "the producer's open transaction has another epoch",
     )
 }

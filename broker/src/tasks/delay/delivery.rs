@@ -8,7 +8,7 @@ use crate::service::topics::Topic;
 use pubsub_core::delay::Outcome;
 use pubsub_core::delay::delivery::batches;
 use pubsub_core::delay::records::{Claim, OFFSET_SPREAD, Stored, done};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +86,7 @@ impl Delivery {
                 tracing::debug!(topic = %topic.name, partition, %error, "delayed records could not be published yet");
                 let is_fenced = matches!(
                     error.code(),
-                    ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence | ErrorCode::ProducerFenced
+                    ProblemCode::OutOfOrder | ProblemCode::DuplicateSequence | ProblemCode::ProducerFenced
                 );
                 if is_fenced { Outcome::Fenced } else { Outcome::Failed }
             })?;

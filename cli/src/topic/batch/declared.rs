@@ -5,7 +5,7 @@ mod manifest;
 
 use manifest::Manifest;
 use pubsub_core::control::image::TopicConfig;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicOptions, TopicSettings, WithOptions};
+use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// The topics of a file.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
-    pub(super) topics: Vec<WithOptions<CreateTopicRequest>>,
+    pub(super) topics: Vec<TopicCreation>,
     /// The settings in the file that this command cannot apply.
     pub(super) left_out: BTreeSet<String>,
 }
@@ -111,28 +111,22 @@ impl Declared {
             }
         } else {
             self.topics
-                .extend(topics::<WithOptions<CreateTopicRequest>, D>(
+                .extend(topics::<TopicCreation, D>(
                     document, from,
                 )?);
         }
         Ok(())
     }
 
-    fn request(&mut self, printed: Printed) -> WithOptions<CreateTopicRequest> {
+    fn request(&mut self, printed: Printed) -> TopicCreation {
         let config = printed.config;
         if config.owner.is_some() {
             // The owner of the original topic does not manage the new one.
             self.left_out.insert("owner".to_owned());
         }
         let partitions = Some(printed.partition_count);
-        let settings = TopicSettings {
-            partitions,
-            ..TopicSettings::like(&config)
-        };
-        WithOptions::new(
-            CreateTopicRequest::new(printed.name, settings),
-            TopicOptions::like(&config),
-        )
+        let settings = TopicPatch::like(&config).with_partitions(partitions);
+        TopicCreation::new(printed.name, settings)
     }
 }
 
@@ -222,16 +216,8 @@ mod tests {
             "config": {"replication_factor": 2, "min_isr": 1, "retention_ms": 5, "compact": false, "partitioner": "murmur2", "owner": {"uid": "u"}}}"#;
         for text in [printed, &format!("{{\"topics\": [{printed}]}}")] {
             let declared = declared(text).unwrap();
-            let expected = CreateTopicRequest {
-                name: "a".to_owned(),
-                partitions: Some(4),
-                replication_factor: Some(2),
-                min_isr: Some(1),
-                retention_ms: Some(5),
-                ..CreateTopicRequest::default()
-            };
-            let options = TopicOptions::default().with_partitioner(Some(Partitioner::Murmur2));
-            assert_eq!(declared.topics, [WithOptions::new(expected, options)]);
+            let expected = TopicCreation::named("a".to_owned()).with_partitions(Some(4)).with_replication_factor(Some(2)).with_min_isr(Some(1)).with_retention_ms(Some(5)).with_partitioner(Some(Partitioner::Murmur2));
+            assert_eq!(declared.topics, [expected]);
             assert!(declared.left_out.contains("owner"));
         }
     }

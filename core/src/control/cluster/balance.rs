@@ -5,7 +5,7 @@ use super::*;
 use crate::control::balance::GROUP_MAX;
 use crate::control::image::PartitionEntry;
 use crate::limits::PARTITIONS_MAX;
-use crate::wire::internal::AlterIsr;
+use crate::peer::messages::AlterIsr;
 
 const ALL: [u32; 3] = [1, 2, 3];
 

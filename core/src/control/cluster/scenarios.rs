@@ -1,7 +1,7 @@
 //! Timed scenarios in which a cluster starts, loses brokers, and gets them back.
 
+use crate::feature::Feature;
 use super::*;
-use crate::control::QUEUES_LEVEL;
 use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
 
 #[test]
@@ -479,7 +479,7 @@ fn delayed_records_get_their_internal_topic_once_all_brokers_can_publish_them() 
     cluster.give(
         b(2),
         Input::Need {
-            level: QUEUES_LEVEL,
+            level: Feature::Queues.level(),
         },
     );
     cluster.until(5_000, |cluster| {

@@ -1,13 +1,11 @@
 //! The rebalancing state in the image. A plan is stored in the partitions' entries, so a new
 //! controller continues the same plan.
 
+use crate::feature::Feature;
 use super::Image;
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which the image holds rebalances and manual placement, and brokers can be
-/// forgotten.
-pub const BALANCE_LEVEL: u16 = 8;
 
 /// The brokers that share the partitions, with their zones, sorted by id.
 pub type Members = Vec<(BrokerId, Option<String>)>;
@@ -65,17 +63,17 @@ impl Image {
         };
         Self {
             balancing,
-            feature_level: self.feature_level.max(BALANCE_LEVEL),
+            feature_level: self.feature_level.max(Feature::Rebalancing.level()),
             ..self
         }
     }
 
-    /// Returns whether the feature level can be raised to [`BALANCE_LEVEL`] immediately. This
+    /// Returns whether the feature level can be raised to `Feature::Rebalancing` immediately. This
     /// requires that all brokers are alive and support that level, and that none was ever upgraded.
     /// Raising the level would prevent the rollback of an upgrade.
     pub fn can_reach_balance_level(&self) -> bool {
         self.brokers.iter().all(|(id, entry)| {
-            self.is_alive(*id) && entry.was_never_upgraded() && entry.versions.1 >= BALANCE_LEVEL
+            self.is_alive(*id) && entry.was_never_upgraded() && entry.supports(Feature::Rebalancing)
         })
     }
 }

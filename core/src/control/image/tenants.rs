@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
-/// The feature level from which the image holds tenants.
-pub const TENANTS_LEVEL: u16 = 8;
 
 /// Tenants by name, readable like a map. The controller ensures that no tenant's prefix starts with
 /// another tenant's prefix.

@@ -1,7 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::control::settings::settled;
 use super::*;
-use crate::wire::admin::{TopicOptions, TopicSettings};
+use crate::wire::admin::{TopicPatch};
 use proptest::prelude::*;
 
 fn set(settings: &[(&str, &str)]) -> Result<TopicConfig, String> {
@@ -35,7 +36,7 @@ fn views() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
     })
 }
 
-fn field_changes() -> impl Strategy<Value = TopicSettings> {
+fn field_changes() -> impl Strategy<Value = TopicPatch> {
     let limit = || prop::option::of(prop::option::of(1_u64..7));
     let flag = || prop::option::of(any::<bool>());
     (
@@ -55,15 +56,7 @@ fn field_changes() -> impl Strategy<Value = TopicSettings> {
                 unclean_election,
                 min_isr,
             )| {
-                TopicSettings {
-                    min_isr,
-                    retention_ms,
-                    retention_bytes,
-                    compact,
-                    max_record_bytes,
-                    unclean_election,
-                    ..TopicSettings::default()
-                }
+                TopicPatch::default().with_min_isr(min_isr).with_retention_ms(retention_ms).with_retention_bytes(retention_bytes).with_compact(compact).with_max_record_bytes(max_record_bytes).with_unclean_election(unclean_election)
             },
         )
 }
@@ -77,15 +70,15 @@ proptest! {
         let mut unchanged = config.clone();
         drop_outdated(&mut unchanged);
         prop_assert_eq!(&unchanged, &config);
-        let edits = crate::control::Extras::from(TopicOptions::like(&config)).edits;
-        prop_assert_eq!(edited(&TopicSettings::like(&config).settled(None, 3), false, &edits).unwrap(), config);
+        let edits = crate::control::Extras::from_settings(&mut TopicPatch::like(&config)).edits;
+        prop_assert_eq!(edited(&settled(&TopicPatch::like(&config), None, 3), false, &edits).unwrap(), config);
     }
 
     #[test]
     fn after_a_change_of_fields_the_kafka_settings_mean_what_the_fields_say(
         settings in views(), change in field_changes(),
     ) {
-        let mut config = change.settled(Some(&set(&settings).unwrap()), 3);
+        let mut config = settled(&change, Some(&set(&settings).unwrap()), 3);
         drop_outdated(&mut config);
         prop_assert_eq!(of_fields(&with_values(&config, explicit(&config))), of_fields(&config));
     }
@@ -105,7 +98,7 @@ fn every_default_is_valid_and_changes_no_behavior() {
             .all(|setting| setting.set.as_ref() == Some(&setting.default))
     );
     assert_eq!(
-        (config.compaction_timing(), config.allowed_timestamps(|| 0)),
+        (compaction_timing(&config), allowed_timestamps(&config, || 0)),
         (Timing::default(), None)
     );
     let expected = TopicConfig {
@@ -140,16 +133,16 @@ fn a_record_limit_just_above_the_default_survives_edits_of_other_settings() {
 fn retention_applies_only_while_the_policy_includes_delete() {
     let compacted = set(&[(POLICY, "compact"), (RETENTION_MS, "5")]).unwrap();
     assert_eq!(
-        (compacted.retention_ms, compacted.is_only_compacted()),
+        (compacted.retention_ms, is_only_compacted(&compacted)),
         (None, true)
     );
     let both = edit(&compacted, POLICY, Edit::Append("delete".to_owned()));
     assert_eq!(
-        (both.compact, both.retention_ms, both.is_only_compacted()),
+        (both.compact, both.retention_ms, is_only_compacted(&both)),
         (true, Some(5), false)
     );
     assert!(both.kafka_settings.is_empty(), "the fields say it all");
-    assert!(!edit(&both, RETENTION_MS, Edit::Delete).is_only_compacted());
+    assert!(!is_only_compacted(&edit(&both, RETENTION_MS, Edit::Delete)));
     assert_eq!(
         edit(&both, POLICY, Edit::Subtract("delete".to_owned())),
         compacted

@@ -6,7 +6,7 @@ use crate::control::fixture::{b, done, wish};
 use crate::control::{Command, fixture, policy};
 use crate::ids::LeaderEpoch;
 use crate::rules::Rules;
-use crate::wire::admin::AlterTopicRequest;
+use crate::wire::admin::TopicPatch;
 use proptest::prelude::*;
 
 fn list(ids: &[u32]) -> Vec<BrokerId> {
@@ -44,11 +44,7 @@ fn to(image: &Image, replicas: &[u32]) -> Result<Image, Refusal> {
 
 fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image, Refusal> {
     let (replication_factor, min_isr) = (Some(replication_factor), Some(min_isr));
-    let change = AlterTopicRequest {
-        replication_factor,
-        min_isr,
-        ..AlterTopicRequest::default()
-    };
+    let change = TopicPatch::default().with_replication_factor(replication_factor).with_min_isr(min_isr);
     ask(
         image,
         &Command::AlterTopic {
@@ -212,10 +208,7 @@ fn the_replication_factor_grows_by_joining_and_shrinks_down_to_the_leader() {
 fn the_floor_follows_the_copies_unless_somebody_chose_it() {
     let floor_at = |min_isr: u32, replication_factor: u32| {
         let replication_factor = Some(replication_factor);
-        let change = AlterTopicRequest {
-            replication_factor,
-            ..AlterTopicRequest::default()
-        };
+        let change = TopicPatch::default().with_replication_factor(replication_factor);
         let command = Command::AlterTopic {
             name: name(),
             change,

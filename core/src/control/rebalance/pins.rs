@@ -1,9 +1,10 @@
 //! Manual placement. A partition is pinned if a request specified its replicas or its leader, and
 //! rebalances do not move it.
 
+use crate::feature::Feature;
 use super::placed;
 use crate::control::change::{Change, changed};
-use crate::control::image::{BALANCE_LEVEL, Image, Op, PartitionEntry, Placement};
+use crate::control::image::{Image, Op, PartitionEntry, Placement};
 use crate::control::{Command, Refusal};
 use crate::ids::{TopicName, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::sync::Arc;
 /// Adds operations to `change` that pin the partitions whose replicas or leader `command`
 /// specifies.
 pub(in crate::control) fn record(image: &Image, command: &Command, change: &mut Change) {
-    if image.feature_level < BALANCE_LEVEL {
+    if !image.has(Feature::Rebalancing) {
         return;
     }
     match command {

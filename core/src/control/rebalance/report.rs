@@ -19,12 +19,10 @@ const TOPICS_SHOWN_MAX: usize = 100;
 pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> RebalancePlan {
     let running = image.balancing.is_running();
     let mut planned = planned(image, sizes);
-    let mut report = RebalancePlan {
-        running,
-        automatic,
-        moves_left: planned.len(),
-        ..RebalancePlan::default()
-    };
+    let mut report = RebalancePlan::default();
+report.running = running;
+report.automatic = automatic;
+report.moves_left = planned.len();
     report.cancelled = image.balancing.state == RebalanceState::Cancelled;
     let mut shares = empty_shares(image);
     for (at, topic, entry) in image.partitions() {
@@ -62,13 +60,7 @@ pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> R
             }
         }
         if let Some(to) = to.filter(|_| report.moves.len() < MOVES_SHOWN_MAX) {
-            report.moves.push(PlannedMove {
-                topic: topic.name.to_string(),
-                partition: at.partition,
-                from,
-                to,
-                bytes,
-            });
+            report.moves.push(PlannedMove::new(topic.name.to_string(), at.partition, from, to, bytes));
         }
     }
     let is_last_step =
@@ -102,15 +94,6 @@ fn planned(image: &Image, sizes: &Sizes) -> BTreeMap<TopicPartition, Vec<BrokerI
 }
 
 fn empty_shares(image: &Image) -> BTreeMap<BrokerId, BrokerShare> {
-    let shares = image.brokers.iter().map(|(id, entry)| BrokerShare {
-        broker_id: *id,
-        zone: entry.zone.clone(),
-        replicas: 0,
-        leaders: 0,
-        bytes: 0,
-        planned_replicas: 0,
-        planned_leaders: 0,
-        planned_bytes: 0,
-    });
-    shares.map(|share| (share.broker_id, share)).collect()
+    let brokers = image.brokers.iter();
+    brokers.map(|(id, entry)| (*id, BrokerShare::empty(*id, entry.zone.clone()))).collect()
 }

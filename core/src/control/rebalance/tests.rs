@@ -1,11 +1,12 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::feature::Feature;
 use super::*;
 use crate::control::fixture::{self, b, done};
 use crate::control::image::{BrokerState, TopicEntry};
 use crate::control::{Command, Extras, drain, forget, policy};
 use crate::ids::{BrokerId, TopicName};
-use crate::wire::admin::TopicSettings;
+use crate::wire::admin::TopicPatch;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +28,7 @@ fn request(image: &Image, request: Rebalance) -> Image {
 }
 
 fn creation(number: usize, partitions: u32, factor: u32) -> Command {
-    let settings = TopicSettings {
-        partitions: Some(partitions),
-        replication_factor: Some(factor),
-        ..Default::default()
-    };
+    let settings = TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(factor));
     let id = TopicId(uuid::Uuid::from_u128(number as u128 + 1));
     Command::CreateTopic {
         name: name(number),
@@ -46,7 +43,7 @@ fn creation(number: usize, partitions: u32, factor: u32) -> Command {
 /// topic is a partition count and a replication factor.
 fn grown(before: u32, after: u32, topics: &[(u32, u32)]) -> Image {
     let mut image = Image {
-        feature_level: BALANCE_LEVEL,
+        feature_level: Feature::Rebalancing.level(),
         ..fixture::image(before)
     };
     for (number, (partitions, factor)) in topics.iter().enumerate() {
@@ -398,7 +395,7 @@ fn requests_that_name_brokers_pin_partitions_until_they_are_released() {
         assert_eq!(
             pinned(&ask(
                 &Image {
-                    feature_level: BALANCE_LEVEL - 1,
+                    feature_level: Feature::Rebalancing.level() - 1,
                     ..image.clone()
                 },
                 &command

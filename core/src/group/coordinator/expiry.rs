@@ -3,15 +3,13 @@
 //! A group's idle time grows only while a coordinator is running and measuring it. So neither a
 //! wrong clock nor a cluster outage causes a group to be deleted.
 
+use crate::feature::Feature;
 use super::Groups;
 use crate::Mono;
 use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The feature level from which idle times are stored. An older coordinator would not reset a
-/// group's stored idle time when the group is used.
-pub const EXPIRY_LEVEL: u16 = 8;
 /// The maximum step by which idle times grow, in milliseconds. A step is an eighth of the expiry
 /// limit, up to this maximum. A failover loses the time counted in the current step.
 const STEP_MS_MAX: u64 = 3_600_000;
@@ -66,7 +64,7 @@ impl Groups {
         let has_level = self
             .work
             .image()
-            .is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
+            .is_some_and(|image| image.has(Feature::GroupExpiry));
         if now < self.expiry.step_began + step_ms || !has_level {
             return;
         }

@@ -9,7 +9,7 @@ use crate::control::image::Image;
 use crate::group::GroupDescription;
 use crate::group::work::{OpenRecords, WorkingOn};
 use crate::ids::{GroupId, Offset, TopicId, TopicPartition};
-use crate::wire::internal::PartitionEnds;
+use crate::peer::messages::PartitionEnds;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The progress of each group in every partition that it reads or has read.

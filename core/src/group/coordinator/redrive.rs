@@ -70,17 +70,15 @@ impl Ledgers {
             let Some(name) = name_of(id.dead_letter_topic) else {
                 continue;
             };
-            all.extend(ledger.marks().iter().map(|(partition, marks)| Progress {
-                topic: name.clone(),
-                partition: *partition,
-                group_id: Some(id.group.clone()),
-                committed: -1,
-                redriven: Some(RedrivenLetters {
-                    topic: id.topic.clone(),
-                    ranges: marks.clone(),
-                }),
-                ..Progress::default()
-            }));
+            all.extend(ledger.marks().iter().map(|(partition, marks)| {
+let mut progress = Progress::default();
+progress.topic = name.clone();
+progress.partition = *partition;
+progress.group_id = Some(id.group.clone());
+progress.committed = -1;
+progress.redriven = Some(RedrivenLetters::new(id.topic.clone(), marks.clone()));
+progress
+}));
         }
         all
     }

@@ -33,12 +33,7 @@ impl Queue {
                 error_bytes += serde_json::to_vec(text).expect("plain data").len();
                 error_bytes <= ERROR_BYTES_MAX
             });
-            JobRetry {
-                offset: *offset,
-                attempts,
-                wait_ms,
-                last_error: last_error.map(str::to_owned),
-            }
+            JobRetry::new(*offset, attempts, wait_ms, last_error.map(str::to_owned))
         });
         to.retries = retries
             .filter(|retry| retry.attempts > 0)

@@ -11,9 +11,6 @@ use crate::access::DEAD_LETTERS;
 use crate::ids::{GroupId, TopicName};
 use serde_json::{Map, Value};
 
-/// The feature level from which a group can be configured to receive the dead letters of all
-/// groups. An older coordinator would drop the setting.
-pub const ALL_DEAD_LETTERS_LEVEL: u16 = 8;
 /// The header that names the group in which the job failed.
 pub const GROUP_HEADER: &str = "dead-letter-group";
 /// The header that names the topic in which the job failed.

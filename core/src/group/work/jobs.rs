@@ -5,9 +5,6 @@ pub use pubsub_api::work::{JobId, JobState};
 use crate::wire::work::OpenJob;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which jobs can be listed and retried, and a group can be paused, limited
-/// or given a backoff.
-pub const JOB_CONTROL_LEVEL: u16 = 8;
 
 /// An operation on a group's open jobs in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

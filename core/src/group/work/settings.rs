@@ -39,7 +39,7 @@ pub struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_name: Option<TopicName>,
     /// Whether the delivery of jobs is paused. This setting and the next two require
-    /// [`super::jobs::JOB_CONTROL_LEVEL`].
+    /// `Feature::JobControl`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// The maximum number of jobs in flight across all partitions.

@@ -187,6 +187,7 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
                 &[DELETE],
             ),
             Permission::Monitor => (&[DESCRIBE, DESCRIBE_CONFIGS], &[DESCRIBE]),
+            _ => (&[], &[]),
         };
         for topic in &grant.topics {
             allow(TOPIC, topic, on_topics);
@@ -362,12 +363,10 @@ mod tests {
     fn a_response_does_not_grow_with_the_product_of_a_grants_lists() {
         let many = |prefix| (0..200).map(|index| format!("{prefix}{index}")).collect();
         let allow = BTreeSet::from([Permission::Manage]);
-        let grant = GrantSpec {
-            service_accounts: many("a/"),
-            topics: many("t"),
-            allow,
-            ..GrantSpec::default()
-        };
+        let mut grant = GrantSpec::default();
+grant.service_accounts = many("a/");
+grant.topics = many("t");
+grant.allow = allow;
         let grants = GrantSpecs::from([("large".to_owned(), grant)]);
         assert_eq!(ALL.select(&grants).unwrap_err().0, Code::PolicyViolation);
         assert_eq!(

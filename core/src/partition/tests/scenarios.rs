@@ -4,7 +4,7 @@ use super::super::*;
 use super::world::*;
 use crate::control::Ticket;
 use crate::rules::Rules;
-use crate::wire::internal::{
+use crate::peer::messages::{
     AlterIsr, ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest,
 };
 

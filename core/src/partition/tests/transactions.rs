@@ -4,7 +4,6 @@
 use super::super::*;
 use super::world::*;
 use crate::limits::PRODUCERS_MAX;
-use crate::record::transaction::tests::sample;
 use crate::record::transaction::{Marker, Part, ProducerEpoch, TransactionNumber};
 use proptest::prelude::*;
 
@@ -235,4 +234,16 @@ fn committed_transactions_leave_nothing_behind_in_the_store() {
             "broker {id}"
         );
     }
+}
+
+/// Returns a transactional batch with one record, as a Kafka producer sends it.
+fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
+    let marker = Marker { producer, commits: true, number: None };
+    let mut sent = marker.batch(0).to_kafka().unwrap().to_vec();
+    // Keep only the attribute "transactional", set the sequence, and compute the checksum again.
+    sent[22] = 0x10;
+    sent[53..57].copy_from_slice(&sequence.to_be_bytes());
+    let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &sent[21..]);
+    sent[17..21].copy_from_slice(&u32::try_from(sum).unwrap().to_be_bytes());
+    Batch::of_kafka_in_transaction(&sent).unwrap().0
 }

@@ -7,7 +7,7 @@ use crate::control::image::*;
 use crate::ids::*;
 use crate::record::{BatchBuilder, ValueKind};
 use crate::rules::Weakening;
-use crate::wire::internal::*;
+use crate::peer::messages::*;
 use std::collections::VecDeque;
 use uuid::Uuid;
 

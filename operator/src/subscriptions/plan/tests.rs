@@ -332,18 +332,18 @@ fn a_group_whose_members_read_the_topic_in_order_is_not_ready_for_workers() {
 
 #[test]
 fn a_failure_says_what_to_do() {
-    let refused = |code: ErrorCode| {
-        let problem = Box::new(Problem::new(code, "because"));
+    let refused = |code: ProblemCode| {
+        let problem = Box::new(Problem::of(code, "because"));
         failed(&CallError::Refused {
             broker: "http://b".to_owned(),
             problem,
         })
     };
     for (code, reason) in [
-        (ErrorCode::Unsupported, "OlderBroker"),
-        (ErrorCode::MethodNotAllowed, "OlderBroker"),
-        (ErrorCode::TopicNotFound, "TopicMissing"),
-        (ErrorCode::ValidationFailed, "RejectedByBroker"),
+        (ProblemCode::Unsupported, "OlderBroker"),
+        (ProblemCode::MethodNotAllowed, "OlderBroker"),
+        (ProblemCode::TopicNotFound, "TopicMissing"),
+        (ProblemCode::ValidationFailed, "RejectedByBroker"),
     ] {
         assert!(
             matches!(refused(code), Outcome::Refused(found, _) if found == reason),

@@ -10,7 +10,7 @@ use pubsub_core::control::image::{Image, ImageHash};
 use pubsub_core::control::{Hard, Outcome};
 use pubsub_core::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, TopicName};
 use pubsub_core::invariants::Invariant;
-use pubsub_core::wire::internal::Message;
+use pubsub_core::peer::messages::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

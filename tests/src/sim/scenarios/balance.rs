@@ -1,8 +1,9 @@
 //! Rebalancing and forgetting brokers. Brokers 1 to 3 are voters. Brokers 4 and 5 join and leave.
 
+use pubsub_core::feature::Feature;
 use crate::sim::faults::{one_ordinary, restart};
 use crate::sim::world::{Flow, World};
-use pubsub_core::control::image::{BALANCE_LEVEL, Image};
+use pubsub_core::control::image::{Image};
 use pubsub_core::control::rebalance::{self, Rebalance};
 use pubsub_core::control::{Command, Input};
 use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
@@ -89,13 +90,13 @@ fn lopsided(world: &mut World) -> Flow<TopicPartition> {
         world.inject(
             id,
             Input::Need {
-                level: BALANCE_LEVEL,
+                level: Feature::Rebalancing.level(),
             },
         )
     });
     for broker in EXTRA {
         insist(world, &Command::Drain { broker }, |image| {
-            image.is_drained(broker) && image.feature_level >= BALANCE_LEVEL
+            image.is_drained(broker) && image.has(Feature::Rebalancing)
         })?;
     }
     let topic = world.create_topic("orders", 6, 3, 2)?;

@@ -7,7 +7,7 @@ use crate::sim::world::{Flow, World};
 use pubsub_core::control::{Input, Ticket};
 use pubsub_core::ids::{BrokerId, ControllerEpoch};
 use pubsub_core::invariants::Invariant;
-use pubsub_core::wire::internal::Message;
+use pubsub_core::peer::messages::Message;
 
 /// Waits for a controller other than `not`. Reports a violation of V1 if there is none after 10
 /// seconds.

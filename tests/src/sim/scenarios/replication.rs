@@ -6,7 +6,7 @@ use crate::sim::world::{Flow, World};
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{Acks, Role};
-use pubsub_core::wire::internal::Message;
+use pubsub_core::peer::messages::Message;
 use std::cell::Cell;
 use std::rc::Rc;
 

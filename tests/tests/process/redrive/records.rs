@@ -2,7 +2,7 @@
 
 use super::{CLUSTER, Queue, WAIT_MAX, publish, values};
 use anyhow::ensure;
-use pubsub_client::wire::error::ErrorCode;
+use pubsub_client::wire::error::ProblemCode;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::Topic;
@@ -214,7 +214,7 @@ async fn the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven() {
         .await
         .unwrap_err();
     assert!(
-        refused.code() == Some(ErrorCode::Conflict) && refused.to_string().contains("compacted"),
+        refused.problem_code() == Some(ProblemCode::Conflict) && refused.to_string().contains("compacted"),
         "{refused}"
     );
 }

@@ -7,7 +7,7 @@ use crate::service::page::Page;
 use pubsub_core::group::stream::{Rebalanced, Stream};
 use pubsub_core::ids::Offset;
 use pubsub_core::wire::client::{Position, StreamPartition, StreamRebalance, StreamStanding};
-use pubsub_core::wire::error::ErrorCode;
+use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -51,7 +51,7 @@ pub(super) fn come_back() -> Vec<u8> {
 /// Writes an `error` event with the reason why the stream ends, and the reconnect delay.
 pub(super) fn failed(error: &ServiceError) -> Vec<u8> {
     let problem = serde_json::to_string(&error.0).expect("a problem has only string keys");
-    let retry = if error.code() == ErrorCode::MemberFenced {
+    let retry = if error.code() == ProblemCode::MemberFenced {
         RETRY_FENCED_MS
     } else {
         RETRY_MS

@@ -1,7 +1,7 @@
 //! Parses the operator's `Topic` manifests (`operator/src/crd.rs`), for clusters that run without
 //! the operator.
 
-use pubsub_core::wire::admin::{self, CreateTopicRequest, TopicOptions, WithOptions};
+use pubsub_core::wire::admin::{self, TopicCreation};
 use pubsub_core::{amount, record};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -86,7 +86,7 @@ impl Manifest {
     pub(super) fn request(
         self,
         left_out: &mut BTreeSet<String>,
-    ) -> WithOptions<CreateTopicRequest> {
+    ) -> TopicCreation {
         let spec = self.spec;
         let others = [
             ("encryption", spec.encryption),
@@ -104,29 +104,11 @@ impl Manifest {
             Partitioner::Crc32c => admin::Partitioner::Crc32c,
             Partitioner::Murmur2 => admin::Partitioner::Murmur2,
         });
-        let request = CreateTopicRequest {
-            name: spec.topic_name.unwrap_or(self.metadata.name),
-            partitions: spec.partitions,
-            replication_factor: spec.replication_factor,
-            min_isr: spec.min_in_sync_replicas,
-            retention_ms: spec.retention.duration,
-            retention_bytes: spec.retention.bytes_per_partition,
-            compact: (spec.cleanup_policy == CleanupPolicy::Compact).then_some(true),
-            max_record_bytes: spec.max_record_bytes,
-            compression: match spec.compression {
+        TopicCreation::named(spec.topic_name.unwrap_or(self.metadata.name)).with_partitions(spec.partitions).with_replication_factor(spec.replication_factor).with_min_isr(spec.min_in_sync_replicas).with_retention_ms(spec.retention.duration).with_retention_bytes(spec.retention.bytes_per_partition).with_compact((spec.cleanup_policy == CleanupPolicy::Compact).then_some(true)).with_max_record_bytes(spec.max_record_bytes).with_compression(match spec.compression {
                 Compression::None => None,
                 Compression::Lz4 => Some(record::Compression::Lz4),
                 Compression::Zstd => Some(record::Compression::Zstd),
-            },
-            unclean_election: spec.unclean_election.then_some(true),
-            owner_id: None,
-            owner: None,
-        };
-        let options = TopicOptions::default().with_partitioner(partitioner);
-        WithOptions::new(
-            request,
-            options.with_dedup_window_ms(spec.dedup_window.map(Some)),
-        )
+            }).with_unclean_election(spec.unclean_election.then_some(true)).with_partitioner(partitioner).with_dedup_window_ms(spec.dedup_window.map(Some))
     }
 }
 
@@ -164,15 +146,7 @@ mod tests {
     #[test]
     fn the_sample_manifest_makes_the_topic_that_the_operator_would_make() {
         let found = declared(include_str!("../../../../../manifests/samples/topic.yaml")).unwrap();
-        let expected = CreateTopicRequest {
-            name: "orders".to_owned(),
-            partitions: Some(3),
-            replication_factor: Some(3),
-            min_isr: Some(2),
-            retention_ms: Some(604_800_000),
-            ..CreateTopicRequest::default()
-        };
-        let expected = WithOptions::new(expected, TopicOptions::default());
+        let expected = TopicCreation::named("orders".to_owned()).with_partitions(Some(3)).with_replication_factor(Some(3)).with_min_isr(Some(2)).with_retention_ms(Some(604_800_000));
         assert_eq!(
             (found.topics, found.left_out),
             (vec![expected], BTreeSet::new())

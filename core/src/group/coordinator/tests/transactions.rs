@@ -415,10 +415,8 @@ fn a_tenant_cannot_use_up_the_transactional_ids_of_others() {
         ControllerEpoch(1),
         BTreeMap::new(),
     );
-    let tenant = crate::wire::tenants::Tenant {
-        prefix: "a.".to_owned(),
-        ..Default::default()
-    };
+    let mut tenant = crate::wire::tenants::Tenant::default();
+    tenant.prefix = "a.".to_owned();
     Arc::make_mut(&mut image.tenants).insert("a".to_owned(), tenant);
     let mut world = World::default();
     world.step(0, Input::Metadata(Arc::new(image)));

@@ -17,12 +17,10 @@ impl Groups {
                 .iter()
                 .filter_map(|(Position(reader, topic, partition), finished)| {
                     let (partition, committed) = (*partition, finished.offset);
-                    let mut progress = Progress {
-                        topic: name_of(*topic)?,
-                        partition,
-                        committed,
-                        ..Progress::default()
-                    };
+                    let mut progress = Progress::default();
+progress.topic = name_of(*topic)?;
+progress.partition = partition;
+progress.committed = committed;
                     // The leader epoch is not exported, because leader epochs start over in a
                     // restored cluster.
                     progress.metadata.clone_from(&finished.annotation.metadata);
@@ -121,22 +119,16 @@ mod tests {
     const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
 
     fn queue(committed: i64, acknowledged: &[(u64, u64)], retries: &[u64]) -> Progress {
-        Progress {
-            topic: "t".to_owned(),
-            group_id: Some(GroupId::try_from("g").unwrap()),
-            committed,
-            acknowledged: acknowledged.to_vec(),
-            retries: retries
+        let mut progress = Progress::default();
+progress.topic = "t".to_owned();
+progress.group_id = Some(GroupId::try_from("g").unwrap());
+progress.committed = committed;
+progress.acknowledged = acknowledged.to_vec();
+progress.retries = retries
                 .iter()
-                .map(|offset| JobRetry {
-                    offset: *offset,
-                    attempts: 2,
-                    wait_ms: 500,
-                    last_error: Some(format!("error {offset}")),
-                })
-                .collect(),
-            ..Progress::default()
-        }
+                .map(|offset| JobRetry::new(*offset, 2, 500, Some(format!("error {offset}"))))
+                .collect();
+progress
     }
 
     /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
@@ -159,18 +151,17 @@ mod tests {
     #[test]
     fn imported_progress_is_logged_once_and_exported_as_it_was() {
         let consumer = Some(ConsumerId::try_from("c").unwrap());
-        let single = Progress {
-            group_id: None,
-            consumer_id: consumer,
-            ..queue(7, &[], &[])
-        };
+        let mut single = queue(7, &[], &[]);
+single.group_id = None;
+single.consumer_id = consumer;
         for saved in [
             queue(4, &[(6, 9), (10, 100)], &[5, 9]),
             queue(-1, &[], &[0]),
-            Progress {
-                metadata: "m".to_owned(),
-                ..queue(-1, &[], &[])
-            },
+            {
+let mut progress = queue(-1, &[], &[]);
+progress.metadata = "m".to_owned();
+progress
+},
             single,
         ] {
             assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));
