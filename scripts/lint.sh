@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Checks the licenses and sources of Rust dependencies, and lints Python, JavaScript, shell and Go files, tests included.
+# Also checks that the generated tables in docs/reference are up to date.
 # Files in scripts/lint/excluded.txt predate these linters. Entries may be removed from that list, never added.
 # The tools are installed on first use. If one is not available, the others run, and the exit code is 77 for "skipped".
 set -uo pipefail
@@ -94,6 +95,7 @@ files_of() {
 
 mkdir -p "$cache"
 lint_dependencies || failed+=(dependencies)
+"${PYTHON:-python3}" scripts/reference.py --check || failed+=(reference)
 for language in python javascript shell go; do
     files=()
     while read -r file; do files+=("$file"); done < <(files_of "$language")
