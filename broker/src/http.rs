@@ -18,12 +18,9 @@ mod ui;
 mod work;
 
 use crate::auth::{Access, Principal};
-use crate::compat::tunnel;
-use crate::compat::tunnel::PassedOn;
 use crate::net::connection::Connection;
 use crate::service::Service;
-use crate::service::context::{Context, PEER, Routing};
-use crate::service::error::ServiceError;
+use crate::service::context::{Context, Routing};
 use crate::service::memory::Memory;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
@@ -31,7 +28,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Version, header};
@@ -41,8 +37,6 @@ use pubsub_core::wire::client::{
     BROKER_HEADER, CLUSTER_ID_HEADER, FORWARDED_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER,
     LOG_END_HEADER, METADATA_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
 };
-use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::link::{AnswerHead, RequestHead};
 use serve::leased::{lease_late, unleased_bytes};
 pub use serve::origin::Origins;
 use serve::requests::Requests;
@@ -114,32 +108,6 @@ impl Api {
     pub(crate) fn probes(&self) -> Router {
         self.0.probes.clone()
     }
-
-    /// Returns the handler for requests that other brokers forward.
-    pub(crate) fn passed_on(&self) -> PassedOn {
-        let routes = self.0.routes.clone();
-        Arc::new(move |from, head, body| Box::pin(answer_broker(routes.clone(), from, head, body)))
-    }
-}
-
-async fn answer_broker(
-    routes: Router,
-    from: BrokerId,
-    head: RequestHead,
-    body: Bytes,
-) -> (AnswerHead, Bytes) {
-    let answer = match tunnel::request(from, head, body) {
-        Some(request) => routes
-            .oneshot(request)
-            .await
-            .unwrap_or_else(|never| match never {}),
-        None => ServiceError::new(
-            ErrorCode::Internal,
-            "another broker forwarded a malformed request",
-        )
-        .into_response(),
-    };
-    tunnel::written(answer).await
 }
 
 const PUBLISH: &str = "/topics/{topic}/publish";
@@ -316,13 +284,10 @@ impl Stamp {
         }
     }
 
-    /// Authenticates a request and returns its context. A request that a broker of 0.2.0 forwards
-    /// runs as the system principal, because that broker has already authorized it and does not
-    /// send the caller's identity.
+    /// Authenticates a request and returns its context.
     fn context(&self, request: &Request, id: &HeaderValue) -> Context {
         let (headers, via) = (request.headers(), request.extensions().get().copied());
         let cx = match &self.access {
-            _ if tunnel::is_passed_on(request) => Context::new(Principal::System, PEER, via),
             Some(access) => Context::new(access.who(access::token(headers), via), "http", via),
             None => Context::new(Principal::Anybody, "http", via),
         };
@@ -420,10 +385,7 @@ impl Stamp {
         if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
             cluster_id::add(headers, cluster);
         }
-        // A forwarded response keeps the id of the broker that produced it.
-        headers
-            .entry(HeaderName::from_static(BROKER_HEADER))
-            .or_insert_with(|| self.broker.clone());
+        headers.insert(HeaderName::from_static(BROKER_HEADER), self.broker.clone());
         response
     }
 
@@ -457,6 +419,7 @@ fn is_request_id(id: &HeaderValue) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::service::error::ServiceError;
     use axum::routing::post;
     use http::StatusCode;
     use http_body_util::BodyExt;

@@ -4,7 +4,6 @@
 pub mod auth;
 mod clock;
 pub mod cluster;
-mod compat;
 pub mod config;
 pub mod http;
 mod kafka;
@@ -37,6 +36,7 @@ use net::tls::{Certificate, Encryption};
 use peer::endpoints::Endpoints;
 use peer::link::Links;
 use peer::rpc::{Names, PeerClient};
+use peer::upgrade::UpgradeCheck;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::peer_tls::PeerTls;
 use pubsub_core::control::{CatchUp, Control, ControlConfig, Hard, Input, VERSIONS};
@@ -414,8 +414,8 @@ async fn bind_and_open(
 /// Opens the volume, binds both listeners and starts all tasks.
 ///
 /// # Errors
-/// Returns a human-readable error if the volume can't or must not be opened, a port is in use, or a
-/// key is wrong.
+/// Returns a human-readable error if the volume can't or must not be opened, a port is in use, a
+/// key is wrong, or a broker of an unsupported release is running.
 pub async fn start(config: Config) -> anyhow::Result<Running> {
     let certificate = config
         .tls_dir
@@ -423,6 +423,16 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         .map(Certificate::open)
         .transpose()?;
     let shared = Shared::new(&config);
+    let upgrade_check = UpgradeCheck {
+        me: shared.me,
+        peers: &shared.peers,
+        configured: &config.peers,
+        discovery_url: config.discovery_url.as_deref(),
+        stored: store::peek_election_state(&config.data_dir),
+        timeout_scale: config.timeout_scale,
+    };
+    upgrade_check.run().await?;
+
     let (listeners, opened) = bind_and_open(&config, &shared).await?;
     let (client_addr, peer_addr) = (listeners.client_addr, listeners.peer_addr);
     if let Some(image) = &opened.hard.accepted {
@@ -489,7 +499,6 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         leave: shared.leave(&control, &stopping),
         runtime: tokio::runtime::Handle::current(),
         ending: tasks.ending(),
-        passed_on: api.passed_on(),
     };
     let encryption = Encryption {
         cluster: shared.tls.clone(),

@@ -5,3 +5,4 @@ pub(crate) mod endpoints;
 pub(crate) mod link;
 pub(crate) mod pieces;
 pub(crate) mod rpc;
+pub(crate) mod upgrade;

@@ -8,11 +8,8 @@ use crate::auth::Via;
 use crate::cluster::control::ToControl;
 use crate::cluster::discovery::DiscoveryHandle;
 use crate::cluster::leave::Leave;
-use crate::compat::tunnel::PassedOn;
 use crate::net::connection::Connection;
-use crate::peer::link::{
-    CHALLENGE_HEADER, Groups, NEWEST_KIND_HEADER, PROTOCOL, SIGN_ONCE_HEADER, newest_kind,
-};
+use crate::peer::link::{CHALLENGE_HEADER, Groups, NEWEST_KIND_HEADER, PROTOCOL, SIGN_ONCE_HEADER};
 use crate::peer::pieces::{OutOfTurn, Piece, Pieces};
 use crate::service::Service;
 use axum::Router;
@@ -34,6 +31,7 @@ use pubsub_core::peer::notice::Envelope;
 use pubsub_core::repair::{Coverage, CoverageRequest};
 use pubsub_core::wire::discovery::DiscoveryMap;
 use pubsub_core::wire::internal::{MessageBundle, Misdirected, misdirected};
+use pubsub_core::wire::link::Kind;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +56,6 @@ pub(crate) struct Peers {
     pub(crate) runtime: Handle,
     /// The shutdown signals for links.
     pub(crate) ending: Ending,
-    /// The handler for client requests that other brokers forward.
-    pub(crate) passed_on: PassedOn,
 }
 
 /// Builds the routes of the peer listener.
@@ -309,7 +305,7 @@ async fn link(
         ("connection", "upgrade"),
         ("upgrade", PROTOCOL),
         (CHALLENGE_HEADER, &challenge),
-        (NEWEST_KIND_HEADER, &newest_kind().to_string()),
+        (NEWEST_KIND_HEADER, &(Kind::NEWEST as u8).to_string()),
     ];
     let is_encrypted = request
         .extensions()
@@ -322,7 +318,6 @@ async fn link(
     let Peers {
         service,
         ending,
-        passed_on,
         runtime,
         secret,
         ..
@@ -332,7 +327,6 @@ async fn link(
         service,
         from: BrokerId(link.from),
         ending,
-        passed_on,
     };
     tokio::spawn(accepted.move_to(runtime, upgrade, groups));
     answer

@@ -62,6 +62,7 @@ pub use inspect::{Cell, Inspector, Verified};
 pub use key_id::{KeyId, KeyIds};
 pub(crate) use lookup::IndexError;
 pub use meta::MetaStore;
+pub(crate) use meta::peek_election_state;
 pub use opening::open;
 pub(crate) use quarantine::CorruptVolume;
 pub(crate) use reader::Form;

@@ -45,6 +45,7 @@ mod tenants;
 mod timing;
 mod tombstones;
 mod topics;
+mod upgrade;
 mod voters;
 
 pub use bootstrap::BootstrapObstacle;
@@ -57,6 +58,7 @@ pub use policy::check;
 pub use status::{Counters, Risks, Status};
 pub use tenants::check_partition_quota;
 pub use topics::{check_owner, default_replication_factor};
+pub use upgrade::{may_have_outdated_brokers, outdated_broker_message};
 
 use crate::access::GrantSpec;
 use crate::health::assessment::Assessment;

@@ -151,15 +151,7 @@ fn imports_have_no_cycles() {
 
 #[test]
 fn broker_imports_have_no_cycles() {
-    let mut modules = modules_of("broker");
-    for (_, source) in modules
-        .0
-        .iter_mut()
-        .filter(|(name, _)| name.first().is_some_and(|top| top == layers::EXEMPT))
-    {
-        source.paths.clear();
-    }
-    assert_none(modules.cycles(), CYCLE_ADVICE);
+    assert_none(modules_of("broker").cycles(), CYCLE_ADVICE);
 }
 
 #[test]

@@ -38,15 +38,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// does not lead it.
 type Said = BTreeMap<TopicPartition, Watermarks>;
 
-/// A replica's watermarks. Brokers of release 0.2.0 have no transactions, so they send and read
-/// only `ends`.
+/// A replica's watermarks.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
     #[serde(flatten)]
     pub(crate) ends: PartitionEnds,
-    last_stable: Option<Offset>,
-    visible_end: Option<Offset>,
-    log_end: Option<Offset>,
+    last_stable: Offset,
+    visible_end: Offset,
+    log_end: Offset,
 }
 
 impl Watermarks {
@@ -67,26 +66,26 @@ impl Watermarks {
                 high_watermark,
                 acked_end,
             },
-            last_stable: Some(seen.last_stable()),
-            visible_end: Some(seen.visible_end()),
-            log_end: Some(log_end),
+            last_stable: seen.last_stable(),
+            visible_end: seen.visible_end(),
+            log_end,
         }
     }
 
     /// See [`ReplicaView::last_stable`].
     pub(crate) fn last_stable(&self) -> Offset {
-        self.last_stable.unwrap_or(self.ends.high_watermark)
+        self.last_stable
     }
 
     /// Returns whether the log has nothing but markers and aborted records.
     pub(crate) fn is_all_hidden(&self) -> bool {
-        self.visible_end == Some(self.ends.log_start) && self.last_stable == self.log_end
+        self.visible_end == self.ends.log_start && self.last_stable == self.log_end
     }
 
     /// Returns the ends with [`ReplicaView::visible_end`] as the high watermark.
     fn visible(self) -> PartitionEnds {
         PartitionEnds {
-            high_watermark: self.visible_end.unwrap_or(self.ends.high_watermark),
+            high_watermark: self.visible_end,
             ..self.ends
         }
     }
@@ -364,7 +363,7 @@ mod tests {
     use pubsub_core::ids::{LeaderEpoch, TopicId};
 
     #[test]
-    fn watermarks_are_exchanged_with_brokers_that_know_no_transactions() {
+    fn watermarks_are_exchanged_as_the_ends_with_three_more_fields() {
         let partition = TopicPartition {
             topic: TopicId(uuid::Uuid::from_u128(7)),
             partition: 3,
@@ -376,19 +375,17 @@ mod tests {
             high_watermark: 9,
             acked_end: 10,
         };
-        let read: Watermarks = serde_json::from_slice(&serde_json::to_vec(&ends).unwrap()).unwrap();
+        let mut sent = serde_json::to_value(ends).unwrap();
+        sent["last_stable"] = 9.into();
+        sent["visible_end"] = 9.into();
+        sent["log_end"] = 10.into();
+
+        let read: Watermarks = serde_json::from_value(sent.clone()).unwrap();
+
         assert_eq!(
             (read.visible(), read.last_stable(), read.is_all_hidden()),
             (ends, 9, false)
         );
-        let written = serde_json::to_vec(&Watermarks {
-            last_stable: Some(9),
-            ..read
-        })
-        .unwrap();
-        assert_eq!(
-            serde_json::from_slice::<PartitionEnds>(&written).unwrap(),
-            ends
-        );
+        assert_eq!(serde_json::to_value(read).unwrap(), sent);
     }
 }

@@ -6,7 +6,7 @@ mod signed;
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use hyper_rustls::MaybeHttpsStream;
 use hyper_util::rt::TokioIo;
 use pubsub_core::ids::{BrokerId, ClusterId};
@@ -15,7 +15,7 @@ use signed::GROUP_BYTES;
 pub(crate) use signed::{Groups, session_of};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -45,7 +45,7 @@ pub(crate) enum LinkError {
     /// The request may have been applied.
     #[error("the broker did not respond")]
     NoAnswer,
-    /// One of the two brokers runs a release that does not support this kind of request.
+    /// The other broker runs a release that does not support this kind of request.
     #[error("the broker does not support this request")]
     Older,
 }
@@ -60,19 +60,6 @@ pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
 
 /// The header of the upgrade response that indicates that one signature is enough inside TLS.
 pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
-
-/// The newest request kind that this process supports. Tests lower it to simulate mixed releases.
-static NEWEST_KIND: LazyLock<u8> = LazyLock::new(|| {
-    let lowered = std::env::var("PUBSUB_TEST_NEWEST_KIND").ok();
-    lowered
-        .and_then(|kind| kind.parse().ok())
-        .unwrap_or(Kind::NEWEST as u8)
-});
-
-/// Returns the newest request kind that this process supports.
-pub(crate) fn newest_kind() -> u8 {
-    *NEWEST_KIND
-}
 
 /// A plain or encrypted connection, as the HTTP client creates it.
 type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
@@ -142,9 +129,6 @@ impl Links {
         parts: [Bytes; 2],
         within: Duration,
     ) -> Result<Bytes, LinkError> {
-        if kind as u8 > newest_kind() {
-            return Err(LinkError::Older);
-        }
         let (reply, answer) = oneshot::channel();
         let link = self.link(to);
         let deadline = Instant::now() + within;
@@ -203,14 +187,27 @@ async fn run(shared: Arc<Shared>, to: BrokerId, mut asked: mpsc::Receiver<Asked>
 async fn open(shared: &Shared, to: BrokerId) -> Result<Opened, LinkError> {
     let endpoint = shared.endpoints.get(to).ok_or(LinkError::NotSent)?;
     let cluster = shared.cluster.borrow().ok_or(LinkError::NotSent)?;
-    let path = format!(
-        "/internal/link?from={}&to={to}&cluster={cluster}",
-        shared.me
-    );
+    let path = path(shared.me, to, Some(cluster));
     let within = CONNECT_TIMEOUT * shared.timeout_scale;
     let opened =
         tokio::time::timeout(within, upgraded(&shared.peers, &endpoint.peer_base, &path)).await;
     opened.map_err(|_| LinkError::NotSent)?
+}
+
+/// Returns the path of the request that opens a link.
+pub(crate) fn path(from: BrokerId, to: BrokerId, cluster: Option<ClusterId>) -> String {
+    match cluster {
+        Some(cluster) => format!("/internal/link?from={from}&to={to}&cluster={cluster}"),
+        None => format!("/internal/link?from={from}&to={to}"),
+    }
+}
+
+/// Returns the newest request kind that a peer supports, from the headers of its upgrade response.
+pub(crate) fn newest_kind(headers: &HeaderMap) -> u8 {
+    headers
+        .get(NEWEST_KIND_HEADER)
+        .and_then(|value| value.to_str().ok()?.parse().ok())
+        .unwrap_or(Kind::Ping as u8)
 }
 
 /// Opens a connection to the peer listener at `base` and upgrades it to a link.
@@ -230,9 +227,7 @@ async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, 
     };
     let challenge = said(CHALLENGE_HEADER).unwrap_or_default().to_owned();
     let accepts_once = said(SIGN_ONCE_HEADER).is_some();
-    let newest_kind = said(NEWEST_KIND_HEADER).and_then(|kind| kind.parse().ok());
-    // The first release with links did not send this header.
-    let newest_kind = newest_kind.unwrap_or(Kind::Ping as u8);
+    let newest_kind = newest_kind(answer.headers());
     let upgraded = hyper::upgrade::on(answer)
         .await
         .map_err(|_| LinkError::NotSent)?;

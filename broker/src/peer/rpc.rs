@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -117,8 +117,30 @@ impl PeerClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<PeerAnswer, PeerError> {
+        self.exchange(Method::POST, base, path, body, timeout).await
+    }
+
+    /// Like [`PeerClient::post`], for a `GET` request.
+    pub(crate) async fn get(
+        &self,
+        base: &str,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<PeerAnswer, PeerError> {
+        self.exchange(Method::GET, base, path, Bytes::new(), timeout)
+            .await
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        base: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<PeerAnswer, PeerError> {
         let exchange = async {
-            let answer = self.send(base, path, body, None).await?;
+            let answer = self.send(method, base, path, body, None).await?;
             let status = answer.status();
             let body = Limited::new(answer.into_body(), BODY_BYTES_MAX)
                 .collect()
@@ -141,19 +163,22 @@ impl PeerClient {
         path: &str,
         protocol: &'static str,
     ) -> Result<hyper::Response<Incoming>, PeerError> {
-        self.send(base, path, Bytes::new(), Some(protocol)).await
+        self.send(Method::POST, base, path, Bytes::new(), Some(protocol))
+            .await
     }
 
     /// Sends a request, encrypted if the cluster has a secret.
     async fn send(
         &self,
+        method: Method,
         base: &str,
         path: &str,
         body: Bytes,
         protocol: Option<&'static str>,
     ) -> Result<hyper::Response<Incoming>, PeerError> {
         let encrypted = self.tls.as_ref().and_then(|tls| tls.encrypted(base));
-        let request = self.signed(encrypted.as_deref().unwrap_or(base), path, body, protocol)?;
+        let base = encrypted.as_deref().unwrap_or(base);
+        let request = self.signed(method, base, path, body, protocol)?;
         self.client
             .request(request)
             .await
@@ -162,6 +187,7 @@ impl PeerClient {
 
     fn signed(
         &self,
+        method: Method,
         base: &str,
         path: &str,
         body: Bytes,
@@ -170,9 +196,12 @@ impl PeerClient {
         let signature = self
             .secret
             .as_ref()
-            .map(|secret| secret.sign("POST", path, &body));
+            .map(|secret| secret.sign(method.as_str(), path, &body));
         let signature = signature.as_deref().unwrap_or(UNSIGNED);
-        let request = Request::post(format!("{base}{path}")).header(PEER_AUTH_HEADER, signature);
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{base}{path}"))
+            .header(PEER_AUTH_HEADER, signature);
         let request = match protocol {
             Some(protocol) => request
                 .header(header::CONNECTION, "upgrade")

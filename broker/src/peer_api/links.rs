@@ -3,7 +3,6 @@
 
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::peek::found_here;
-use crate::compat::{self, tunnel::PassedOn};
 use crate::net::connection::Connection;
 use crate::net::tls::Socket;
 use crate::peer::link::{Groups, make_room, session_of, write};
@@ -20,7 +19,7 @@ use pubsub_core::group::work::Found;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::partition::{AppendError, Appended};
-use pubsub_core::wire::link::{AppendRequest, Frame, Kind, put, read_head, take, write_head};
+use pubsub_core::wire::link::{AppendRequest, Frame, Kind, put, read_head, take};
 use pubsub_core::wire::replicate;
 use std::os::fd::AsFd;
 use std::pin::pin;
@@ -62,7 +61,6 @@ pub(crate) struct Accepted {
     pub(crate) service: Service,
     pub(crate) from: BrokerId,
     pub(crate) ending: Ending,
-    pub(crate) passed_on: PassedOn,
 }
 
 impl Accepted {
@@ -204,26 +202,13 @@ impl Accepted {
                 let (led, topic) = serde_json::from_slice(&body)?;
                 serde_json::to_vec(&broker.inner.delayed.waiting_for(led, topic).await)?
             }
-            // Reject with an empty response. The sender can't parse it, and reacts by looking up
-            // the leader again.
-            Kind::Kafka if refused => Vec::new(),
-            Kind::Kafka => {
-                Box::pin(compat::fetch::serve(
-                    &self.service,
-                    serde_json::from_slice(&body)?,
-                ))
-                .await
-            }
             Kind::Rpc => {
                 let _at_work = self.ending.at_work.token();
                 let (request, body) = read_head(body).context("a malformed request")?;
                 Box::pin(self.service.answer_peer(request, body)).await
             }
-            Kind::Request => {
-                let _at_work = self.ending.at_work.token();
-                let (head, body) = read_head(body).context("a request without a header")?;
-                let (head, body) = (self.passed_on)(self.from, head, body).await;
-                [write_head(&head), body].concat()
+            Kind::Request | Kind::Kafka => {
+                anyhow::bail!("only release 0.2.0 and older sends requests of kind {kind:?}")
             }
         };
         Ok((

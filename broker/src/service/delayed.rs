@@ -7,7 +7,6 @@ pub(crate) mod read;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
-use crate::service::levels::refuse_older_brokers;
 use crate::service::memory::{Lease, no_memory};
 use crate::service::topics::Topic;
 use bytes::Bytes;
@@ -71,8 +70,7 @@ impl Service {
     /// Counts a topic's pending records, and returns up to `limit` of them from a position on.
     ///
     /// # Errors
-    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic, and while an older broker
-    /// runs.
+    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic.
     pub(crate) async fn list_delayed(
         &self,
         cx: &Context,
@@ -82,7 +80,6 @@ impl Service {
     ) -> ServiceResult<PendingPage> {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
-        refuse_older_brokers(&*self.image().await?, CANCEL_LEVEL, "list delayed records")?;
         let quota_bytes = self
             .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;

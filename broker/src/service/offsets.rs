@@ -10,7 +10,6 @@ use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::partition::Epochs;
 use pubsub_core::peer::{Request, Start};
-use pubsub_core::record::LARGE_KAFKA_LEVEL;
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
 use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
@@ -253,28 +252,8 @@ impl Service {
         if is_here || view.leader == self.id {
             return self.search_time_here(at, offsets, query).await;
         }
-        let found = self
-            .query_peer(
-                view.leader,
-                &Request::SearchTime(at, offsets, query),
-                SEARCH_WITHIN,
-            )
-            .await;
-        match (found, query) {
-            // A leader that runs 0.2.0 can only search by the time of the append.
-            (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(LARGE_KAFKA_LEVEL) => {
-                let offset = self
-                    .offset_at(view.leader, at, Start::Timestamp(timestamp_ms))
-                    .await?;
-                let found = Timestamped {
-                    offset,
-                    timestamp_ms,
-                    leader_epoch: view.ends.leader_epoch,
-                };
-                Ok((offset < view.ends.high_watermark).then_some(found))
-            }
-            (found, _) => found,
-        }
+        let request = Request::SearchTime(at, offsets, query);
+        self.query_peer(view.leader, &request, SEARCH_WITHIN).await
     }
 
     /// As [`Service::search_time`], among offsets that this broker's replica has committed.

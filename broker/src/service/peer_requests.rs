@@ -1,6 +1,5 @@
 //! Sending typed requests to other brokers.
 
-use crate::compat;
 use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, unanswered_read, unanswered_write};
@@ -40,22 +39,9 @@ impl Service {
         } else {
             &self.broker.inner.questions
         };
-        let response = match links
+        let response = links
             .ask(to, Kind::Rpc, [write_head(request), body], timeout)
-            .await
-        {
-            Err(LinkError::Older) => {
-                Box::pin(compat::ask(
-                    links,
-                    to,
-                    request,
-                    &*self.image().await?,
-                    timeout,
-                ))
-                .await
-            }
-            response => response,
-        };
+            .await;
         match response.and_then(|response| {
             read_head::<Result<T, Problem>>(response).ok_or(LinkError::NoAnswer)
         }) {

@@ -4,7 +4,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
 use futures::future::join_all;
-use pubsub_core::control::image::{BALANCE_LEVEL, Image};
+use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::{self, Sizes};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::peer::Request;
@@ -49,15 +49,13 @@ impl Service {
     /// Returns the size of each partition's largest replica. Brokers that do not respond are left
     /// out.
     pub(crate) async fn partition_sizes(&self, image: &Image) -> Sizes {
-        let others = image.brokers.iter().filter(|(id, entry)| {
-            // Skip brokers of an older release, which would close the link on receiving this
-            // request.
-            **id != self.id && image.is_alive(**id) && entry.versions.1 >= BALANCE_LEVEL
-        });
+        let others = image
+            .brokers
+            .keys()
+            .filter(|id| **id != self.id && image.is_alive(**id));
         let request = Request::ReplicaSizes;
-        let asked = others.map(|(id, _)| {
-            self.query_peer::<Vec<(TopicPartition, u64)>>(*id, &request, SIZES_TIMEOUT)
-        });
+        let asked = others
+            .map(|id| self.query_peer::<Vec<(TopicPartition, u64)>>(*id, &request, SIZES_TIMEOUT));
         let reported = join_all(asked).await.into_iter().flatten().flatten();
         let mut sizes = Sizes::new();
         for (partition, bytes) in reported.chain(self.sizes_here()) {

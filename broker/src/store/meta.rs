@@ -12,6 +12,7 @@ use super::error::{io_error, is_full};
 use super::volume::{Paths, VolumeLock, drop_ballast, has_ballast, lay_ballast};
 use super::{OpenError, StoreError, checkpoint};
 pub(super) use copies::Copies;
+pub(crate) use file::peek_election_state;
 pub(super) use file::verify;
 use file::{MetaFile, State};
 use pubsub_core::control::{Event, Hard};

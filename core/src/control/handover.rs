@@ -12,10 +12,6 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::wire::internal::Pause;
 use std::collections::BTreeMap;
 
-/// Brokers that support this feature level understand PAUSE. An older broker would also drop the
-/// other messages that are sent together with a PAUSE.
-const PAUSE_LEVEL: u16 = 8;
-
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 
 /// The pauses that the controller has requested.
@@ -64,11 +60,7 @@ impl Handovers {
         if self.is_postponed(now, image, op) {
             return Readiness::Waiting;
         }
-        let pauses = image
-            .brokers
-            .get(&leader)
-            .is_some_and(|broker| broker.versions.1 >= PAUSE_LEVEL);
-        if !pauses || !image.is_alive(leader) {
+        if !image.is_alive(leader) {
             return Readiness::Ready;
         }
         let known = self

@@ -2,12 +2,15 @@
 #![allow(clippy::unwrap_used)]
 
 use super::fixture::b;
+use super::gossip::{GossipEntry, GossipMessage};
 use super::image::{Image, Op};
-use super::{Action, Control, ControlConfig, Event, Hard, Input, fixture};
+use super::{
+    Action, Control, ControlConfig, Event, Hard, Input, fixture, may_have_outdated_brokers,
+};
 use crate::Mono;
-use crate::ids::{At, BrokerId, ControllerEpoch, Start, StorageId};
+use crate::ids::{At, BrokerId, ControllerEpoch, RunId, Start, StorageId};
 use crate::rules::Rules;
-use crate::wire::internal::{ImageBody, Message};
+use crate::wire::internal::{ImageBody, Message, Registration};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -608,4 +611,186 @@ fn an_image_of_another_cluster_is_never_taken() {
         machine.hard().accepted.as_ref().unwrap().at,
         fixture::image(3).at
     );
+}
+
+/// The newest feature levels of releases 0.2.0 and 0.3.0.
+const LEVEL_OF_0_2: u16 = 7;
+const LEVEL_OF_0_3: u16 = 8;
+/// A process that no image of these tests has registered.
+const NEW_RUN: RunId = RunId(Uuid::from_u128(9_000));
+
+/// Returns broker 2 as the process `run_id`, with `image` applied.
+fn process_with(image: Image, run_id: RunId) -> Control {
+    let hard = Hard {
+        committed: image.at,
+        ..hard(Some(image))
+    };
+    let mut machine = Control::new(START, hard, ControlConfig { run_id, ..config() });
+    machine.step(START, Input::Tick);
+    machine
+}
+
+fn registered_process() -> Control {
+    process_with(fixture::image(3), fixture::run(2))
+}
+
+fn starting_process() -> Control {
+    process_with(fixture::image(3), NEW_RUN)
+}
+
+fn register(id: u32, run_id: RunId, newest_level: u16) -> Message {
+    Message::Register(Registration {
+        id: b(id),
+        storage_id: fixture::storage(id),
+        boot: 2,
+        run_id,
+        api_base: format!("http://b{id}:8080"),
+        peer_base: format!("http://b{id}:9090"),
+        zone: None,
+        versions: (1, newest_level),
+        sealed: None,
+    })
+}
+
+/// Returns gossip about one process. Release 0.2.0 sends no `founders`.
+fn gossip(id: u32, run_id: RunId, founders: Option<Vec<BrokerId>>) -> Message {
+    let entry = GossipEntry {
+        id: b(id),
+        storage_id: fixture::storage(id),
+        boot: 1,
+        run_id,
+        counter: 1,
+        api_base: format!("http://b{id}:8080"),
+        peer_base: format!("http://b{id}:9090"),
+        kafka: None,
+        applied: At::default(),
+        node: None,
+        disk_full: false,
+        founders,
+    };
+    Message::Gossip(GossipMessage {
+        open: false,
+        digest: Vec::new(),
+        entries: vec![entry],
+    })
+}
+
+/// Which process is stopped with the upgrade path.
+#[derive(Debug, PartialEq, Eq)]
+enum Stopped {
+    This,
+    Other(BrokerId, RunId),
+}
+
+fn stopped(actions: &[Action]) -> Vec<Stopped> {
+    let mut all = Vec::new();
+    for action in actions {
+        let (stopped, reason) = match action {
+            Action::Halt { reason } => (Stopped::This, reason),
+            Action::Send {
+                to,
+                message: Message::RegisterRefused { run_id, reason },
+            } => (Stopped::Other(*to, *run_id), reason),
+            _ => continue,
+        };
+        assert!(
+            reason.contains("upgrade all brokers to 0.3.0 first"),
+            "{reason}"
+        );
+        all.push(stopped);
+    }
+    all
+}
+
+#[test]
+fn a_starting_broker_stops_when_it_hears_from_release_0_2() {
+    for message in [
+        gossip(1, fixture::run(1), None),
+        register(1, NEW_RUN, LEVEL_OF_0_2),
+    ] {
+        let without_image = Control::new(START, hard(None), config());
+        for mut machine in [starting_process(), without_image] {
+            let actions = tell(&mut machine, START, 1, message.clone());
+            assert_eq!(stopped(&actions), [Stopped::This], "{message:?}");
+        }
+    }
+}
+
+#[test]
+fn a_registered_broker_refuses_a_starting_broker_of_release_0_2() {
+    for message in [gossip(1, NEW_RUN, None), register(1, NEW_RUN, LEVEL_OF_0_2)] {
+        let mut machine = registered_process();
+        tell(&mut machine, START, 3, heartbeat(2, 1));
+
+        let actions = tell(&mut machine, START, 1, message);
+
+        assert_eq!(stopped(&actions), [Stopped::Other(b(1), NEW_RUN)]);
+        assert_eq!(
+            sent(&actions).len(),
+            1,
+            "the registration is not forwarded to the controller"
+        );
+    }
+}
+
+#[test]
+fn a_forwarded_registration_of_release_0_2_is_refused_at_its_origin() {
+    let message = register(4, NEW_RUN, LEVEL_OF_0_2);
+    let actions = tell(&mut registered_process(), START, 1, message);
+    assert_eq!(stopped(&actions), [Stopped::Other(b(4), NEW_RUN)]);
+}
+
+#[test]
+fn a_broker_that_has_just_joined_a_member_of_release_0_2_stops() {
+    let message = gossip(1, fixture::run(1), None);
+    let actions = tell(&mut registered_process(), START + 1_000, 1, message);
+    assert_eq!(stopped(&actions), [Stopped::This]);
+}
+
+#[test]
+fn an_established_broker_refuses_a_returning_member_of_release_0_2() {
+    let message = gossip(1, fixture::run(1), None);
+    let actions = tell(&mut registered_process(), START + 30_000, 1, message);
+    assert_eq!(stopped(&actions), [Stopped::Other(b(1), fixture::run(1))]);
+}
+
+#[test]
+fn release_0_2_never_stops_a_broker_of_a_cluster_that_it_cannot_join() {
+    let mut image = fixture::image(3);
+    image.feature_level = LEVEL_OF_0_3;
+    let mut machine = process_with(image, NEW_RUN);
+
+    let actions = tell(&mut machine, START, 1, gossip(1, fixture::run(1), None));
+
+    assert_eq!(stopped(&actions), [Stopped::Other(b(1), fixture::run(1))]);
+}
+
+/// All registrations in the fixture's image are those of an outdated release.
+#[test]
+fn traces_of_stopped_brokers_of_release_0_2_stop_nobody() {
+    let mut machine = starting_process();
+    for message in [
+        register(1, NEW_RUN, LEVEL_OF_0_3),
+        gossip(1, NEW_RUN, Some(Vec::new())),
+        gossip(3, fixture::run(3), None),
+        heartbeat(2, 1),
+    ] {
+        assert_eq!(stopped(&tell(&mut machine, START, 1, message)), []);
+    }
+}
+
+#[test]
+fn a_start_looks_for_release_0_2_unless_the_stored_image_rules_it_out() {
+    let outdated = fixture::image(3);
+    let mut upgraded = outdated.clone();
+    for entry in upgraded.brokers.values_mut() {
+        entry.versions = (1, LEVEL_OF_0_3);
+    }
+    let mut raised = outdated.clone();
+    raised.feature_level = LEVEL_OF_0_3;
+
+    assert!(may_have_outdated_brokers(None));
+    assert!(may_have_outdated_brokers(Some(&outdated)));
+    assert!(!may_have_outdated_brokers(Some(&upgraded)));
+    assert!(!may_have_outdated_brokers(Some(&raised)));
 }

@@ -95,28 +95,19 @@ async fn a_topic_created_through_any_broker_takes_records_through_every_other_at
     }
 }
 
-/// Simulates the previous release by limiting brokers to link frame kinds up to 8. That release has
-/// no typed requests between brokers.
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_of_two_releases_answer_each_others_clients_while_one_after_the_other_is_upgraded()
-{
-    const NEWEST_KIND: &str = "PUBSUB_TEST_NEWEST_KIND";
+async fn brokers_serve_each_others_clients_while_one_after_the_other_is_restarted() {
     let _alone = alone().await;
-    let settings = Settings {
-        environment: vec![(NEWEST_KIND.to_owned(), "8".to_owned())],
-        ..Settings::default()
-    };
-    let cluster = Arc::new(Cluster::ready(settings).await);
-    let topic = Topic::create(&cluster, 1, "upgraded", "rf=3&min_isr=3").await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "restarted", "rf=3&min_isr=3").await;
     let mut published = 0;
-    for upgraded in [0, 1, 3, 2] {
-        if upgraded > 0 {
-            cluster.set_environment(upgraded, &[(NEWEST_KIND, "")]);
-            cluster.restart(upgraded);
+    for restarted in [0, 1, 3, 2] {
+        if restarted > 0 {
+            cluster.restart(restarted);
             cluster.wait_ready().await;
         }
         for via in cluster.ids() {
-            let step = format!("after {upgraded}, through {via}");
+            let step = format!("after {restarted}, through {via}");
             assert_eq!(topic.publish(via, published).await, published, "{step}");
             published += 1;
             let kept = topic

@@ -23,9 +23,6 @@ const WIRING: &[&str] = &[
 /// The adapters and the tasks.
 const ENTRY_POINTS: &[&str] = &["http", "kafka", "peer_api", "tasks"];
 const BOTTOM: &[&str] = &["auth", "login", "net", "metrics", "clock"];
-/// The module that serves brokers of the previous release. No rule applies to it, or to paths that
-/// refer to it.
-pub(crate) const EXEMPT: &str = "compat";
 
 /// The crates and modules that define HTTP and Kafka request types.
 const PROTOCOL_PATHS: &[&str] = &[
@@ -82,10 +79,10 @@ fn layer(top: &str) -> Option<usize> {
 /// Returns the uses of other top-level modules that `forbidden(user, used)` rejects.
 fn internal_uses(modules: &Modules, forbidden: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for name in modules.0.keys().filter(|name| top(name) != EXEMPT) {
+    for name in modules.0.keys() {
         for target in modules.targets(name) {
             if let Target::Module(used) = target
-                && ![top(name), EXEMPT].contains(&top(&used))
+                && top(name) != top(&used)
                 && forbidden(top(name), top(&used))
             {
                 found.push(format!("{} uses {}", file(name), file(&used)));
@@ -130,10 +127,7 @@ pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         layer(used).is_some() && layer(used) < layer(user)
     });
-    let unplaced = modules
-        .0
-        .keys()
-        .filter(|name| top(name) != EXEMPT && layer(top(name)).is_none());
+    let unplaced = modules.0.keys().filter(|name| layer(top(name)).is_none());
     found.extend(unplaced.map(|name| format!("{} is in no layer", file(name))));
     found
 }
@@ -169,7 +163,7 @@ pub(crate) fn protocol_types(modules: &Modules) -> Vec<String> {
 pub(crate) fn grant_checks(modules: &Modules) -> Vec<String> {
     external_uses(
         modules,
-        |top| !["service", "auth", EXEMPT].contains(&top),
+        |top| !["service", "auth"].contains(&top),
         GRANT_PATHS,
         GRANT_METHODS,
     )
@@ -181,7 +175,6 @@ fn fixture(path: &str, text: &str) -> Modules {
     let tops = LAYERS
         .concat()
         .into_iter()
-        .chain([EXEMPT])
         .map(|top| (format!("{top}.rs"), String::new()));
     Modules::parse(tops.chain([(path.to_owned(), text.to_owned())]))
 }
@@ -209,8 +202,7 @@ fn an_upward_path_is_found() {
             Some("uses lib.rs"),
         ),
         ("other.rs", "", Some("is in no layer")),
-        ("service.rs", "use crate::{cluster, compat, store};", None),
-        ("compat.rs", "use crate::http::Api;", None),
+        ("service.rs", "use crate::{cluster, store};", None),
     ];
     assert_rule(upward_paths, &cases);
 }

@@ -226,8 +226,8 @@ mod tests {
             &b"two"[..]
         );
 
-        // A sender of the previous release signs every group. The receiver must then keep requiring
-        // a signature on every group.
+        // A sender may sign every group even inside TLS. The receiver must then keep requiring a
+        // signature on every group.
         let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
         assert!(
             receiver

@@ -1,7 +1,6 @@
 //! Confirming that a topic is empty, before a conditional deletion.
 
 use crate::cluster::delayed::{Led, delay_topic_name};
-use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::describe::describe_partitions;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
@@ -127,17 +126,12 @@ async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) 
             .ok()?;
     }
     let body = Bytes::from(serde_json::to_vec(&(led, topic)).expect("plain data"));
-    match inner
+    let response = inner
         .questions
         .ask(leader, Kind::Delayed, [body, Bytes::new()], QUERY_TIMEOUT)
         .await
-    {
-        Ok(answer) => serde_json::from_slice(&answer).ok()?,
-        // An older broker cannot count delayed records. Assume that there are none, so that
-        // deletions keep working during an upgrade.
-        Err(LinkError::Older) => Some(0),
-        Err(LinkError::NotSent | LinkError::NoAnswer) => None,
-    }
+        .ok()?;
+    serde_json::from_slice(&response).ok()?
 }
 
 fn not_empty(name: &TopicName, partition: u32, offsets: u64) -> ServiceError {

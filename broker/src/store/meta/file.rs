@@ -3,6 +3,7 @@
 use crate::store::checkpoint::LogKeeper;
 use crate::store::numbers::{signed, unsigned};
 use crate::store::schema::checksums::META_TABLES;
+use crate::store::volume::Paths;
 use crate::store::{OpenError, StoreError, digest, metadata, schema};
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, Voter};
@@ -83,6 +84,14 @@ impl MetaFile {
 pub(in crate::store) fn verify(path: &Path) -> Result<Option<(Hard, Option<i64>)>, OpenError> {
     let (state, _) = read_verified(&schema::open_reader(path)?, path)?;
     Ok(state.map(|state| (state.hard, state.counted)))
+}
+
+/// Reads the election state of the volume in `dir` without locking, migrating or verifying it, so
+/// the result is only a hint. Returns `None` if the volume is new or unreadable. Blocks.
+pub(crate) fn peek_election_state(dir: &Path) -> Option<Hard> {
+    let path = Paths::new(dir).meta;
+    let connection = schema::open_reader(&path).ok()?;
+    read_hard(&connection, &path).ok()?
 }
 
 /// Returns a copy's state, and the digest of its tables.

@@ -16,8 +16,6 @@ use tokio_util::sync::CancellationToken;
 const PUBLISH: Duration = Duration::from_secs(10);
 /// Pause between attempts to log records as done.
 const DONE_PAUSE: Duration = Duration::from_millis(500);
-/// Maximum number of attempts to log records as done once another broker leads the partition.
-const DONE_ATTEMPTS_AFTER_TERM: u32 = 20;
 
 /// Due records that are to be published.
 pub(super) struct Delivery {
@@ -102,8 +100,7 @@ impl Delivery {
     }
 
     /// Marks the records as done in the internal topic, and keeps retrying while this broker leads
-    /// the partition. After a leader change, it makes a limited number of attempts at the new
-    /// leader, because a leader that runs release 0.2.0 ignores the intent.
+    /// the partition. After a leader change, the new leader finishes the delivery from its intent.
     async fn log_done(&self, stored: Option<Stored>) {
         let Self {
             service,
@@ -111,8 +108,7 @@ impl Delivery {
             term,
             claim,
         } = self;
-        let mut attempts_left = DONE_ATTEMPTS_AFTER_TERM;
-        while attempts_left > 0 {
+        while !term.is_cancelled() {
             let topic = service
                 .cluster_layer()
                 .image()
@@ -130,7 +126,6 @@ impl Delivery {
             {
                 return;
             }
-            attempts_left -= u32::from(term.is_cancelled());
             tokio::time::sleep(DONE_PAUSE).await;
         }
         tracing::debug!(partition = %led.0, "delayed records were not logged as done; the next leader repeats their delivery");

@@ -183,25 +183,6 @@ fn a_partition_with_publishes_in_flight_returns_later_and_does_not_delay_others(
 }
 
 #[test]
-fn a_leader_of_the_previous_release_is_replaced_without_a_pause() {
-    let mut cluster = Cluster::with_partitions(6);
-    cluster.versions = (1, 7);
-    for id in [2, 1] {
-        cluster.restart(id);
-        cluster.rejoin();
-    }
-    assert!(cluster.image(3).leads_any(b(2)));
-    cluster.run(35_000);
-    assert_eq!(cluster.away(), 0);
-    assert!(
-        !cluster.nodes[&b(2)]
-            .actions
-            .iter()
-            .any(|action| matches!(action, Action::Pause { .. }))
-    );
-}
-
-#[test]
 fn a_leader_that_an_administrator_chose_stays_for_a_minute() {
     let mut cluster = Cluster::with_partitions(6);
     cluster.run(40_000);

@@ -378,15 +378,15 @@ fn a_silent_broker_is_fenced_and_returns_with_its_registration() {
 #[test]
 fn an_older_program_that_was_away_while_the_level_rose_does_not_take_part_again() {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
-    cluster.versions = (1, 1);
+    cluster.versions = (1, 8);
     cluster.start(4);
     cluster.until(5_000, |cluster| cluster.all_registered(&[4]));
     for id in [1, 2, 3] {
         cluster.cut.extend([(b(4), b(id)), (b(id), b(4))]);
     }
     cluster.until(5_000, |cluster| !cluster.image(3).is_active(b(4)));
-    cluster.give(b(2), Input::Need { level: 2 });
-    cluster.until(5_000, |cluster| cluster.image(3).feature_level == 2);
+    cluster.give(b(2), Input::Need { level: 9 });
+    cluster.until(5_000, |cluster| cluster.image(3).feature_level == 9);
     cluster.cut.clear();
     cluster.until(5_000, |cluster| !cluster.nodes.contains_key(&b(4)));
     assert!(!cluster.image(3).is_active(b(4)));

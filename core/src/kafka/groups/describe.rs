@@ -220,10 +220,6 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         let (described, code) = (result.unwrap_or(&nothing), result.err());
         let summary = described.group.summary.as_ref();
         let (state, kind) = match code {
-            // A coordinator that runs release 0.2.0 sends no summary.
-            None if summary.is_none() && !described.group.members.is_empty() => {
-                ("Stable", CONSUMER)
-            }
             None => (
                 state(summary, false),
                 summary.map_or(CONSUMER, |summary| &summary.kind),

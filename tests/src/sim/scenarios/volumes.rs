@@ -6,7 +6,7 @@ use super::replication::{cast, isr};
 use crate::sim::drive::CONVERGE_MS;
 use crate::sim::network::{Verdict, kind};
 use crate::sim::world::{Flow, World};
-use pubsub_core::control::Input;
+use pubsub_core::control::{Input, VERSIONS};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
@@ -175,6 +175,9 @@ pub(super) fn pod_new_ip_old_ip_reused(world: &mut World) -> Flow {
 /// All brokers support a newer feature level, and the cluster raises its level when a feature needs
 /// it. Then one broker restarts with the older release.
 pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
+    let next_level = VERSIONS.1 + 1;
+    let next_release = (VERSIONS.0, next_level);
+
     controller_but(world, None)?;
     for id in world.ids() {
         let early = world.image().is_some_and(|image| image.feature_level > 1);
@@ -182,22 +185,24 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
             "the level rose before all could read it".to_owned()
         })?;
         world.kill(id);
-        world.install(id, (1, 2));
+        world.install(id, next_release);
         world.start(id);
         whole(world)?;
     }
     for id in world.ids() {
-        world.inject(id, Input::Need { level: 2 });
+        world.inject(id, Input::Need { level: next_level });
     }
     let raised = world.run_until(700_000, |world| {
-        world.image().is_some_and(|image| image.feature_level == 2)
+        world
+            .image()
+            .is_some_and(|image| image.feature_level == next_level)
     })?;
     world.expect(raised, Invariant::V1, || {
         "the feature level stays at 1".to_owned()
     })?;
     let old = BrokerId(world.setup_brokers());
     world.kill(old);
-    world.install(old, (1, 1));
+    world.install(old, VERSIONS);
     for wiped in [false, true] {
         if wiped {
             world.lose_volume(old);
@@ -208,7 +213,7 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
             format!("the older program runs, wiped {wiped}")
         })?;
     }
-    world.install(old, (1, 2));
+    world.install(old, next_release);
     world.heal_and_converge()
 }
 

@@ -4,7 +4,12 @@
 use super::exchanges::{
     KEY, clock_offset_ms, files, fixture, list, replay_http, replay_kafka, single_broker,
 };
+use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::{Cluster, ports};
+use pubsub_tests::http::Http;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
 
 /// Returns a cluster whose only broker is stopped, with a copy of a released broker's files as its
 /// data.
@@ -89,4 +94,57 @@ async fn segments_transactions_receipts_and_tenants_of_0_3_0_continue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_holds_for_an_encrypted_data_directory_of_0_3_0_after_a_crash() {
     behaves_as_the_release_did("0.3.0/encrypted").await;
+}
+
+/// Accepts every link as a broker of 0.2.0 without a cluster secret does.
+async fn accept_links_like_0_2_0(listener: TcpListener) {
+    const RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\
+        upgrade: pubsub-link\r\npubsub-challenge: 0\r\npubsub-newest-kind: 8\r\n\r\n";
+    loop {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut head = BufReader::new(&mut stream).lines();
+        while let Some(line) = head.next_line().await.unwrap() {
+            if line.is_empty() {
+                break;
+            }
+        }
+        stream.write_all(RESPONSE).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_is_refused_before_the_migration_until_the_brokers_of_0_2_0_are_stopped() {
+    const VOLUME: &str = "0.2.0/plain";
+    let cluster = stopped_on(VOLUME).await;
+    let place = cluster.place(1);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peers = format!("2=http://{}", listener.local_addr().unwrap());
+    let outdated_broker = tokio::spawn(accept_links_like_0_2_0(listener));
+    let mut environment = cluster.broker_environment(&place);
+    environment.retain(|(name, _)| name != "PUBSUB_CLUSTER_SECRET");
+    environment.push(("BROKER_PEERS".to_owned(), peers));
+
+    let mut refused = cluster.start_process(&place, &environment);
+    let status = refused.wait_ended(scaled(Duration::from_secs(15))).await;
+
+    let log = cluster.whole_log(1);
+    assert!(status.is_ok_and(|status| !status.success()), "{log}");
+    assert!(log.contains("broker 2 runs release 0.2.0"), "{log}");
+    assert!(log.contains("upgrade all brokers to 0.3.0 first"), "{log}");
+    for file in files(&fixture(VOLUME)) {
+        let now = std::fs::read(place.data.join(&file)).unwrap();
+        let before = std::fs::read(fixture(VOLUME).join(&file)).unwrap();
+        assert!(now == before, "{} was changed", file.display());
+    }
+
+    outdated_broker.abort();
+    assert!(outdated_broker.await.unwrap_err().is_cancelled());
+    let _accepted = cluster.start_process(&place, &environment);
+    let (http, url) = (Http::new(), format!("{}/readyz", cluster.url(1)));
+    eventually("the broker is ready", Duration::from_secs(30), async || {
+        let response = http.get(&url).await?;
+        anyhow::ensure!(response.status == 200, "{response}");
+        Ok(())
+    })
+    .await;
 }

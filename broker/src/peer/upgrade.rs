@@ -1,0 +1,95 @@
+//! Looks for running brokers of release 0.2.0 before this broker opens its volume. Opening migrates
+//! the volume, after which neither 0.2.0 nor 0.3.0 could use it without a downgrade.
+//!
+//! A broker that does not respond is assumed to be stopped. If it is running after all, the control
+//! machine notices it later.
+
+use crate::peer::endpoints::{Endpoint, Endpoints};
+use crate::peer::link::{self, PROTOCOL};
+use crate::peer::rpc::PeerClient;
+use futures::future::join_all;
+use http::StatusCode;
+use pubsub_core::control::{Hard, may_have_outdated_brokers, outdated_broker_message};
+use pubsub_core::ids::BrokerId;
+use pubsub_core::wire::discovery::DiscoveryMap;
+use pubsub_core::wire::link::Kind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long discovery, and then the brokers, may each delay the start.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a broker knows about its cluster before it has opened its volume.
+pub(crate) struct UpgradeCheck<'a> {
+    pub(crate) me: BrokerId,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) configured: &'a BTreeMap<BrokerId, Endpoint>,
+    pub(crate) discovery_url: Option<&'a str>,
+    /// The election state on the volume, if it is readable.
+    pub(crate) stored: Option<Hard>,
+    pub(crate) timeout_scale: u32,
+}
+
+impl UpgradeCheck<'_> {
+    /// Asks every known broker which requests it supports.
+    ///
+    /// # Errors
+    /// The upgrade path, if one of them is outdated.
+    pub(crate) async fn run(self) -> anyhow::Result<()> {
+        let image = self
+            .stored
+            .as_ref()
+            .and_then(|hard| hard.accepted.as_deref());
+        if !may_have_outdated_brokers(image) {
+            return Ok(());
+        }
+
+        let endpoints = Endpoints::new(self.configured.clone());
+        let mut known: BTreeSet<BrokerId> = self.configured.keys().copied().collect();
+        if let Some(image) = image {
+            endpoints.remember(image);
+            known.extend(image.brokers.keys());
+        }
+        if let Some(map) = self.discover().await {
+            endpoints.learn_discovery(&map.brokers);
+            known.extend(endpoints.discovered());
+        }
+        known.remove(&self.me);
+
+        let mut probes = Vec::new();
+        for id in known {
+            for endpoint in endpoints.every(id) {
+                probes.push(self.outdated(id, endpoint));
+            }
+        }
+        match join_all(probes).await.into_iter().flatten().next() {
+            Some(id) => anyhow::bail!(outdated_broker_message(id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads discovery's map without registering, so that a refused broker leaves no trace there.
+    async fn discover(&self) -> Option<DiscoveryMap> {
+        let url = self.discovery_url?;
+        let response = self.peers.get(url, "/brokers", self.timeout()).await.ok()?;
+        serde_json::from_slice(&response.body).ok()
+    }
+
+    /// Opens a link and closes it again. Returns `id` if that broker has no typed requests. Another
+    /// broker or cluster that has taken over the address refuses the link.
+    async fn outdated(&self, id: BrokerId, endpoint: Endpoint) -> Option<BrokerId> {
+        let cluster = self.stored.as_ref().and_then(|hard| hard.cluster_id);
+        let path = link::path(self.me, id, cluster);
+        let request = self.peers.upgrade(&endpoint.peer_base, &path, PROTOCOL);
+        let timed = tokio::time::timeout(self.timeout(), request).await;
+        let response = timed.ok()?.ok()?;
+
+        let is_outdated = response.status() == StatusCode::SWITCHING_PROTOCOLS
+            && link::newest_kind(response.headers()) < Kind::Rpc as u8;
+        is_outdated.then_some(id)
+    }
+
+    fn timeout(&self) -> Duration {
+        REQUEST_TIMEOUT * self.timeout_scale
+    }
+}
