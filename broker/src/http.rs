@@ -12,6 +12,7 @@ mod publish;
 mod quotas;
 mod read;
 mod redrive;
+mod route;
 mod routes;
 mod serve;
 mod ui;
@@ -26,7 +27,6 @@ use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use axum::{Extension, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -37,20 +37,25 @@ use pubsub_core::wire::client::{
     BROKER_HEADER, CLUSTER_ID_HEADER, FORWARDED_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER,
     LOG_END_HEADER, METADATA_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
 };
+use route::{Matched, RouteIndex, router};
 use serve::leased::{lease_late, unleased_bytes};
 pub use serve::origin::Origins;
 use serve::requests::Requests;
 use serve::{App, Call, Segments, cluster_id, dots, error, origin};
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Instant;
 use tokio::sync::watch;
 use tower::ServiceExt;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
+
+/// The properties of all routes, for the middleware.
+static ROUTES: LazyLock<RouteIndex> =
+    LazyLock::new(|| RouteIndex::new(openapi::all_routes().iter().chain(&ui::routes())));
 
 /// The client API service. Publishes, the most frequent requests, take a fast path that bypasses
 /// the router and its middleware.
@@ -125,10 +130,13 @@ fn published_to(request: &Request) -> Option<String> {
 
 /// Returns the client API of a broker.
 pub(crate) fn api(service: Service, origins: Origins) -> Api {
+    // Build the index now, so that the first request does not wait for it.
+    LazyLock::force(&ROUTES);
+
     let (cluster, access) = (service.cluster_id(), service.access().clone());
     let app = App::new(service.clone());
-    let routes = Router::from(openapi::all_routes());
-    let routes = ui::routes()
+    let routes = Router::from(router(openapi::all_routes()));
+    let routes = Router::from(router(ui::routes()))
         .merge(routes.clone())
         .nest("/v1", routes)
         .with_state(app.clone());
@@ -150,7 +158,10 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
         .then(|| (app.clone(), stamp.clone()));
     // The probe port exists for scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
-    let probes = probes()
+    let probes = routes::all()
+        .into_iter()
+        .filter(|route| route.properties.is_on_probe_port);
+    let probes = Router::from(router(probes))
         .with_state(app)
         .layer(scraper)
         .fallback(error::no_route);
@@ -159,13 +170,6 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
         routes: wrap(routes, stamp, origins),
         probes,
     }))
-}
-
-fn probes() -> Router<App> {
-    Router::new()
-        .route("/metrics", get(ops::metrics))
-        .route("/livez", get(ops::livez))
-        .route("/readyz", get(ops::readyz))
 }
 
 /// Wraps routes in the common middleware. Every response gets the broker id and the request id, and
@@ -338,20 +342,27 @@ impl Stamp {
             Box::pin(cx.principal.key_fetched()).await;
             cx = self.context(&request, &id);
         }
+        let path = route.map(|route| route.strip_prefix("/v1").unwrap_or(route));
+        let matched = path.map(|path| Matched {
+            path,
+            properties: ROUTES.get(path),
+        });
         let cluster = *self.cluster.borrow();
         let allowed = cluster_id::check(request.headers(), cluster)
-            .and_then(|()| access::check(&cx, &request, route));
+            .and_then(|()| access::check(&cx, &request, matched));
         let over_quota = self
             .service
             .as_ref()
             .filter(|_| allowed.is_ok())
             .and_then(|service| {
-                quotas::screen(service, &cx, route, || access::writes_to(&request, route)).err()
+                quotas::screen(service, &cx, matched, || {
+                    access::writes_to(&request, matched?)
+                })
+                .err()
             });
         let connection = cx.connection.clone();
         request.extensions_mut().insert(cx);
-        let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, route))
-        {
+        let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, path)) {
             Ok(()) => match over_quota {
                 None => answer(request).await,
                 Some(refusal) => Box::pin(refusal.respond(request)).await,
@@ -420,7 +431,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::service::error::ServiceError;
-    use axum::routing::post;
+    use axum::routing::{get, post};
     use http::StatusCode;
     use http_body_util::BodyExt;
     use pubsub_core::wire::client::FORWARDED_HEADER;

@@ -1,9 +1,10 @@
-//! Rejects a request before its body is read, if the URL shows that the service would deny it. A
-//! route that is not listed here requires an administrator.
+//! Rejects a request before its body is read, if the URL shows that the service would deny it.
+//! Each route declares what it requires. One that does not requires an administrator.
 
 pub(crate) mod session;
 
 use crate::auth::Principal;
+use crate::http::route::Matched;
 use crate::http::serve::call::header_text;
 use crate::http::serve::query::{Query, decode};
 use crate::service::authorization::Requires;
@@ -12,60 +13,6 @@ use crate::service::error::ServiceError;
 use axum::extract::Request;
 use http::{HeaderMap, Method, header};
 use pubsub_core::wire::error::ErrorCode;
-
-/// Returns what a route requires; `None` if it is public.
-fn requires(method: &Method, route: &str) -> Option<Requires> {
-    Some(match (method.as_str(), route) {
-        ("OPTIONS", _) => return None,
-        (
-            "GET",
-            "/livez" | "/readyz" | "/docs" | "/openapi.json" | "/ui" | "/ui/" | "/ui/{file}",
-        ) => {
-            return None;
-        }
-        (_, "/") | ("GET", "/login") | ("POST", "/login:start" | "/login:finish" | "/logout") => {
-            return None;
-        }
-        ("GET", "/ui/permissions") => Requires::Token,
-        ("POST", "/topics/{topic}/publish") => Requires::Publish,
-        ("GET", "/topics/{topic}/delayed") => Requires::Consume,
-        ("DELETE", "/topics/{topic}/delayed/{id}") => Requires::Publish,
-        ("DELETE", "/topics/{topic}/delayed") => Requires::ManageTopic,
-        ("GET", "/topics/{topic}/records" | "/topics/{topic}/stream" | "/poll") => {
-            Requires::Consume
-        }
-        ("GET", "/topics/{topic}/keys/{key}" | "/topics/{topic}/keys/") => Requires::Consume,
-        ("GET", "/topics/{topic}/export") => Requires::Consume,
-        ("POST", "/topics/{topic}/import/progress") => Requires::ImportProgress,
-        ("POST", route) if route.starts_with("/topics/{topic}/import") => Requires::Import,
-        ("GET", "/export/progress" | "/export/delayed") => Requires::Token,
-        ("GET", "/replicas/{topic}" | "/admin/topics/{name}") => Requires::DescribeTopic,
-        ("POST", "/subscribe" | "/unsubscribe" | "/commit" | "/take" | "/ack") => Requires::Token,
-        ("POST", "/admin/topics" | "/admin/topics:batch") => Requires::Token,
-        ("GET", "/groups" | "/metadata" | "/admin/isr" | "/admin/topics") => Requires::Token,
-        ("GET", "/admin/tenants" | "/admin/tenants/{name}") => Requires::Token,
-        ("GET", "/groups/{group}/jobs") => Requires::Consume,
-        ("POST", "/groups/{group}/retry") => Requires::ManageGroup,
-        ("GET", "/groups/{group}" | "/groups/{group}/lag") => Requires::DescribeGroup,
-        ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => {
-            Requires::ManageGroup
-        }
-        ("GET", "/groups/{group}/dead-letters") | ("POST", "/groups/{group}/redrive") => {
-            Requires::Consume
-        }
-        ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => {
-            Requires::Token
-        }
-        ("GET", "/admin/rebalance") => Requires::Monitor,
-        ("GET", "/admin/overview" | "/admin/events" | "/admin/brokers/{broker}/load") => {
-            Requires::Monitor
-        }
-        ("GET", "/stats" | "/metrics" | "/healthz/cluster") => Requires::Monitor,
-        (_, route) if route.starts_with("/admin/transactions") => Requires::Token,
-        (_, route) if route.starts_with("/admin/topics/{name}") => Requires::ManageTopic,
-        _ => Requires::Administrator,
-    })
-}
 
 /// Returns a request's token. It comes from the `Authorization` header or, for pages that can't
 /// send headers, from the cookie that [`session`] sets.
@@ -106,15 +53,14 @@ fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
 }
 
 /// Returns the topic that a request adds records to, or `None` if the request adds no records.
-pub(super) fn writes_to(request: &Request, route: Option<&str>) -> Option<String> {
-    let route = route.map(|route| route.strip_prefix("/v1").unwrap_or(route))?;
+pub(super) fn writes_to(request: &Request, route: Matched<'_>) -> Option<String> {
     let writes = matches!(
-        requires(request.method(), route)?,
+        route.properties.requires(request.method()),
         Requires::Publish | Requires::Import
     );
     // Only `POST` adds records. A `DELETE` cancels delayed records, which a tenant may do even when
     // it is over its quota.
-    segment(route, request.uri().path(), &["{topic}"])
+    segment(route.path, request.uri().path(), &["{topic}"])
         .filter(|_| writes && request.method() == Method::POST)
 }
 
@@ -122,81 +68,70 @@ pub(super) fn writes_to(request: &Request, route: Option<&str>) -> Option<String
 ///
 /// # Errors
 /// 401 if the caller is not authenticated, 403 if it lacks the permission. Nothing was changed.
-pub(crate) fn check(
+pub(super) fn check(
     cx: &Context,
     request: &Request,
-    route: Option<&str>,
+    route: Option<Matched<'_>>,
 ) -> Result<(), ServiceError> {
     let who = &cx.principal;
     let (Principal::Somebody { .. } | Principal::Undecided, Some(route)) = (who, route) else {
         return Ok(());
     };
-    let route = route.strip_prefix("/v1").unwrap_or(route);
-    let method = if request.method() == Method::HEAD {
-        &Method::GET
-    } else {
-        request.method()
-    };
+    let method = request.method();
     let path = request.uri().path();
     let query = Query::parse(request.uri().query());
     let named = |segments, parameter| {
-        segment(route, path, segments).or_else(|| query.text(parameter).map(str::to_owned))
+        segment(route.path, path, segments).or_else(|| query.text(parameter).map(str::to_owned))
     };
     let (topic, group) = (
         named(&["{topic}", "{name}"], "topic"),
         named(&["{group}"], "group_id"),
     );
-    let Some(requires) = requires(method, route) else {
-        return Ok(());
-    };
+    let requires = route.properties.requires(method);
     cx.screen(requires, topic.as_deref(), group.as_deref())
         .inspect_err(|error| {
             // Audit only authorization failures. Any client can send unauthenticated requests, and
             // they must not flood the audit log.
-            if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
-                cx.audit(&format!("{method} {route}"), path, Some(error));
+            if route.properties.is_audited(method) && error.code() == ErrorCode::Forbidden {
+                cx.audit(&format!("{method} {}", route.path), path, Some(error));
             }
         })
-}
-
-/// Returns whether requests to a route are audited, which is the case if the route changes anything
-/// other than records and committed offsets.
-fn is_audited(method: &Method, route: &str) -> bool {
-    let reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(method);
-    let is_administrative = ["/admin/", "/groups/", "/session"]
-        .iter()
-        .any(|start| route.starts_with(start));
-    !reads && (is_administrative || route == "/topics/{topic}/delayed")
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::http::ROUTES;
     use http::HeaderValue;
 
     #[test]
     fn a_route_that_nobody_thought_of_is_for_administrators() {
+        let requires = |method, path| ROUTES.get(path).requires(&method);
         assert_eq!(
-            requires(&Method::GET, "/admin/something-new"),
-            Some(Requires::Administrator)
+            requires(Method::GET, "/admin/something-new"),
+            Requires::Administrator
         );
+        assert_eq!(requires(Method::PUT, "/livez"), Requires::Administrator);
         assert_eq!(
-            requires(&Method::PUT, "/livez"),
-            Some(Requires::Administrator)
-        );
-        assert_eq!(
-            requires(&Method::DELETE, "/admin/topics/{name}/replicas/{broker}"),
-            Some(Requires::ManageTopic)
+            requires(Method::DELETE, "/admin/topics/{name}/replicas/{broker}"),
+            Requires::ManageTopic
         );
     }
 
     #[test]
+    fn the_fast_path_for_publishes_is_screened_as_the_route_is() {
+        let publish = ROUTES.get(crate::http::PUBLISH);
+        assert_eq!(publish.requires(&Method::POST), Requires::Publish);
+    }
+
+    #[test]
     fn changes_and_logins_are_logged_and_records_are_not() {
-        assert!(is_audited(&Method::DELETE, "/admin/topics/{name}"));
-        assert!(is_audited(&Method::POST, "/session"));
-        assert!(!is_audited(&Method::GET, "/admin/topics"));
-        assert!(!is_audited(&Method::POST, "/topics/{topic}/publish"));
+        let is_audited = |method, path| ROUTES.get(path).is_audited(&method);
+        assert!(is_audited(Method::DELETE, "/admin/topics/{name}"));
+        assert!(is_audited(Method::POST, "/session"));
+        assert!(!is_audited(Method::GET, "/admin/topics"));
+        assert!(!is_audited(Method::POST, "/topics/{topic}/publish"));
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The OpenAPI document, generated from the handlers, and a self-contained page that displays it.
 
-mod answers;
+pub(super) mod answers;
 pub(crate) mod parameters;
 
-use super::serve::App;
+use super::route::{Route, RouteIndex, route, router};
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::admin::TopicOptions;
@@ -13,7 +13,6 @@ use serde_json::Value;
 use std::sync::LazyLock;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
 use utoipa::{OpenApi, PartialSchema};
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -29,15 +28,18 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 struct Api;
 
 /// Returns the routes of the API, including those that serve its documentation.
-pub(super) fn all_routes() -> OpenApiRouter<App> {
-    super::routes::all()
-        .routes(routes!(document))
-        .routes(routes!(page))
+pub(super) fn all_routes() -> Vec<Route> {
+    let mut routes = super::routes::all();
+    routes.push(route!(document => Nothing).local());
+    routes.push(route!(page => Nothing).local());
+    routes
 }
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-    let mut document = Api::openapi().merge_from(all_routes().into_openapi());
-    answers::complete(&mut document);
+    let routes = all_routes();
+    let index = RouteIndex::new(&routes);
+    let mut document = Api::openapi().merge_from(router(routes).into_openapi());
+    answers::complete(&mut document, &index);
     add_topic_options(&mut document);
     add_paused(&mut document);
     document

@@ -1,6 +1,7 @@
 //! Rejects a request that exceeds a quota or the connection limit, before its body is buffered or
 //! parsed.
 
+use crate::http::route::Matched;
 use crate::net::connection::Connection;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -27,14 +28,14 @@ pub(super) struct Refusal {
 pub(super) fn screen(
     service: &Service,
     cx: &Context,
-    route: Option<&str>,
+    route: Option<Matched<'_>>,
     writes_to: impl FnOnce() -> Option<String>,
 ) -> Result<(), Refusal> {
     if cx
         .connection
         .as_ref()
         .is_some_and(Connection::is_over_limit)
-        && !route.is_some_and(is_probe)
+        && !route.is_some_and(|route| route.properties.is_probe)
     {
         let detail = "this broker has reached its limit on client connections; retry later or use another broker";
         let error = ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000);
@@ -60,13 +61,6 @@ pub(super) fn screen(
             error,
             closes: false,
         })
-}
-
-fn is_probe(route: &str) -> bool {
-    matches!(
-        route.trim_start_matches("/v1"),
-        "/livez" | "/readyz" | "/metrics" | "/healthz/cluster"
-    )
 }
 
 impl Refusal {

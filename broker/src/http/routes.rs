@@ -1,111 +1,211 @@
-//! The routes of the API. Both the router and the OpenAPI document take each handler's method and
-//! path from its annotation.
+//! The routes of the API. To add one, annotate its handler and add it here. The router, the
+//! middleware and the OpenAPI document all follow from that.
 
-use super::serve::App;
+use super::openapi::answers::one_or_many;
+use super::route::{Route, route};
 use super::{access, admin, backup, delayed, groups, ops, publish, read, redrive, work};
-use axum::routing::get;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
+use crate::service::authorization::Requires;
 
-macro_rules! router {
-    ($base:expr; $($($handler:ident)::+),* $(,)?) => { $base$(.routes(routes!($($handler)::+)))* };
+/// Returns every route of the API, except the routes that serve its documentation.
+pub(super) fn all() -> Vec<Route> {
+    let sections = [
+        records(),
+        consumers(),
+        group_administration(),
+        backups(),
+        topic_administration(),
+        cluster_administration(),
+        transaction_administration(),
+        operations(),
+    ];
+    sections.into_iter().flatten().collect()
 }
 
-/// Returns every route with its OpenAPI description, except the routes that serve the
-/// documentation.
-pub(super) fn all() -> OpenApiRouter<App> {
-    with_administration(data())
-}
-
-/// Returns the routes for records and groups.
-fn data() -> OpenApiRouter<App> {
-    router![
-        OpenApiRouter::new();
-        publish::publish,
-        delayed::list_delayed,
-        delayed::cancel_delayed,
-        delayed::cancel_all_delayed,
-        read::records::records,
-        read::key::look_up,
-        read::stream::stream,
-        read::poll::poll,
-        groups::subscribe,
-        groups::unsubscribe,
-        groups::commit,
-        work::take,
-        work::ack,
-        work::settings::configure,
-        work::jobs::list_jobs,
-        work::jobs::retry_jobs,
-        groups::list,
-        groups::describe,
-        groups::lag::group_lag,
-        groups::remove,
-        groups::reset::reset,
-        redrive::list_dead_letters,
-        redrive::redrive,
-        backup::export_records,
-        backup::import_records,
-        backup::export_progress,
-        backup::import_progress,
-        backup::export_delayed,
-        backup::import_delayed,
+fn records() -> Vec<Route> {
+    vec![
+        route!(publish::publish => Publish)
+            .selects_partition()
+            .adds_to_tenant()
+            .amend_changes(one_or_many),
+        route!(
+            delayed::list_delayed => Consume,
+            delayed::cancel_all_delayed => ManageTopic,
+        )
+        .audited()
+        .ignores_body(),
+        route!(delayed::cancel_delayed => Publish).ignores_body(),
+        route!(read::records::records => Consume).selects_partition(),
+        route!(read::stream::stream => Consume).selects_partition(),
+        route!(read::poll::poll => Consume),
+        route!(read::key::look_up => Consume),
+        // The empty key needs its own route, because `{key}` does not match an empty segment.
+        Route::get(
+            "/topics/{topic}/keys/",
+            read::key::look_up,
+            Requires::Consume,
+        ),
+        route!(admin::describe::replicas => DescribeTopic),
+        route!(admin::describe::metadata => Token),
     ]
 }
 
-fn with_administration(router: OpenApiRouter<App>) -> OpenApiRouter<App> {
-    let router = router![
-        router;
-        admin::backups::record_backup,
-        admin::describe::replicas,
-        admin::describe::metadata,
-        admin::describe::controller,
-        admin::describe::isr,
-        admin::describe::brokers,
-        admin::overview::overview,
-        admin::overview::load,
-        admin::describe::topics,
-        admin::events::events,
-        admin::describe::topic,
-        admin::create::create,
-        admin::batch::create_many,
-        admin::alter,
-        admin::remove::remove,
-        admin::purge::purge,
-        admin::replicas::add_replica,
-        admin::replicas::add_replica_on,
-        admin::replicas::remove_replica,
-        admin::replicas::reassign,
-        admin::replicas::cancel,
-        admin::brokers::drain,
-        admin::brokers::cancel_drain,
-        admin::rebalance::forget_broker,
-        admin::rebalance::rebalance_plan,
-        admin::rebalance::start_rebalance,
-        admin::rebalance::cancel_rebalance,
-        admin::rebalance::unpin,
-        admin::transactions::list_transactions,
-        admin::transactions::abort_transaction,
-        admin::transactions::abort_hanging_transaction,
-        admin::tenants::list_tenants,
-        admin::tenants::describe_tenant,
-        admin::tenants::set_tenant,
-        admin::tenants::delete_tenant,
-        admin::grants::list,
-        admin::grants::put,
-        admin::grants::remove,
-        admin::grants::account_keys,
-        admin::grants::put_account_keys,
-        access::session::session,
-        access::session::begin,
-        admin::brokers::elect,
-        ops::stats,
-        ops::metrics,
-        ops::livez,
-        ops::readyz,
-        ops::cluster_health,
+/// Returns the routes whose URL names no topic or group, so only the operation can authorize them.
+fn consumers() -> Vec<Route> {
+    vec![
+        route!(groups::subscribe => Token),
+        route!(groups::unsubscribe => Token),
+        route!(groups::commit => Token),
+        route!(work::take => Token),
+        route!(work::ack => Token),
+        route!(groups::list => Token),
+    ]
+}
+
+fn group_administration() -> Vec<Route> {
+    let routes = [
+        route!(
+            work::settings::configure => ManageGroup,
+            groups::describe => DescribeGroup,
+            groups::remove => ManageGroup,
+        )
+        .ignores_body(),
+        route!(groups::lag::group_lag => DescribeGroup),
+        route!(groups::reset::reset => ManageGroup),
+        route!(work::jobs::list_jobs => Consume),
+        route!(work::jobs::retry_jobs => ManageGroup),
+        route!(redrive::list_dead_letters => Consume),
+        route!(redrive::redrive => Consume).adds_to_tenant(),
     ];
-    router
-        .routes(admin::found_anew::routes())
-        .route(read::key::EMPTY_KEY_ROUTE, get(read::key::look_up))
+    routes.map(Route::audited).into()
+}
+
+fn backups() -> Vec<Route> {
+    vec![
+        route!(backup::export_records => Consume).selects_partition(),
+        route!(backup::export_progress => Token),
+        route!(backup::export_delayed => Token),
+        route!(backup::import_records => Import)
+            .selects_partition()
+            .adds_to_tenant(),
+        route!(backup::import_progress => ImportProgress).selects_partition(),
+        route!(backup::import_delayed => Import)
+            .selects_partition()
+            .adds_to_tenant(),
+    ]
+}
+
+/// Returns the routes that act on one existing topic.
+fn topic_administration() -> Vec<Route> {
+    let routes = [
+        route!(
+            admin::describe::topic => DescribeTopic,
+            admin::alter => ManageTopic,
+            admin::remove::remove => ManageTopic,
+        )
+        .adds_to_tenant(),
+        route!(admin::purge::purge => ManageTopic),
+        route!(admin::replicas::add_replica => ManageTopic),
+        route!(
+            admin::replicas::add_replica_on => ManageTopic,
+            admin::replicas::remove_replica => ManageTopic,
+        ),
+        route!(
+            admin::replicas::reassign => ManageTopic,
+            admin::replicas::cancel => ManageTopic,
+        ),
+        route!(admin::rebalance::unpin => ManageTopic),
+        route!(admin::brokers::elect => ManageTopic),
+    ];
+    let in_common = |route: Route| {
+        route
+            .audited()
+            .changed_by_controller()
+            .checks_owner()
+            .other_methods(Requires::ManageTopic)
+    };
+    routes.map(in_common).into()
+}
+
+fn cluster_administration() -> Vec<Route> {
+    let routes = [
+        route!(
+            admin::describe::topics => Token,
+            admin::create::create => Token,
+        )
+        .checks_owner()
+        .adds_to_tenant(),
+        route!(admin::batch::create_many => Token),
+        route!(admin::describe::controller => Token).local(),
+        route!(admin::describe::isr => Token),
+        route!(admin::describe::brokers => Token),
+        route!(admin::overview::overview => Monitor),
+        route!(admin::overview::load => Monitor),
+        route!(admin::events::events => Monitor).local(),
+        route!(
+            admin::brokers::drain => Administrator,
+            admin::brokers::cancel_drain => Administrator,
+        ),
+        route!(admin::rebalance::forget_broker => Administrator),
+        Route::described(vec![(admin::found_anew::routes(), Requires::Administrator)]),
+        route!(
+            admin::rebalance::rebalance_plan => Monitor,
+            admin::rebalance::start_rebalance => Administrator,
+            admin::rebalance::cancel_rebalance => Administrator,
+        ),
+        route!(admin::tenants::list_tenants => Token),
+        route!(
+            admin::tenants::describe_tenant => Token,
+            admin::tenants::set_tenant => Administrator,
+            admin::tenants::delete_tenant => Administrator,
+        ),
+        route!(admin::grants::list => Administrator),
+        route!(
+            admin::grants::put => Administrator,
+            admin::grants::remove => Administrator,
+        ),
+        route!(
+            admin::grants::account_keys => Administrator,
+            admin::grants::put_account_keys => Administrator,
+        ),
+        route!(admin::backups::record_backup => Administrator),
+    ];
+    let in_common = |route: Route| route.audited().changed_by_controller();
+    routes.map(in_common).into()
+}
+
+/// Returns the routes for transactions, which their coordinators change, not the controller.
+fn transaction_administration() -> Vec<Route> {
+    let routes = [
+        route!(admin::transactions::list_transactions => Token),
+        route!(admin::transactions::abort_transaction => Token).ignores_body(),
+        route!(admin::transactions::abort_hanging_transaction => Token),
+    ];
+    let in_common = |route: Route| route.audited().other_methods(Requires::Token);
+    routes.map(in_common).into()
+}
+
+fn operations() -> Vec<Route> {
+    vec![
+        route!(
+            access::session::session => Token,
+            access::session::begin => Token,
+        )
+        .audited()
+        .local()
+        .ignores_body(),
+        route!(ops::stats => Monitor).local(),
+        route!(ops::metrics => Monitor)
+            .local()
+            .probe()
+            .on_probe_port(),
+        route!(ops::livez => Nothing)
+            .local()
+            .probe()
+            .on_probe_port(),
+        route!(ops::readyz => Nothing)
+            .local()
+            .probe()
+            .on_probe_port(),
+        route!(ops::cluster_health => Monitor).probe(),
+    ]
 }

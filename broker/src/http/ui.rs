@@ -4,13 +4,13 @@
 
 mod login;
 
+use crate::http::route::Route;
 use crate::http::serve::App;
 use crate::http::serve::call::accepts;
 use crate::http::serve::error::no_route;
-use axum::Router;
+use crate::service::authorization::Requires;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -98,13 +98,15 @@ impl Served {
 
 /// Returns the routes of the console. They are not part of the API, and are mounted only at the
 /// root.
-pub(super) fn routes() -> Router<App> {
-    Router::new()
-        .route("/", any(front))
-        .route("/ui", get(async || redirect("ui/")))
-        .route("/ui/", get(page))
-        .route("/ui/{file}", get(file))
-        .merge(login::routes())
+pub(super) fn routes() -> Vec<Route> {
+    let mut routes = vec![
+        Route::any("/", front, Requires::Nothing),
+        Route::get("/ui", async || redirect("ui/"), Requires::Nothing),
+        Route::get("/ui/", page, Requires::Nothing),
+        Route::get("/ui/{file}", file, Requires::Nothing),
+    ];
+    routes.extend(login::routes());
+    routes
 }
 
 /// Redirects browsers to the console. Other clients get 404.

@@ -14,6 +14,8 @@ use pubsub_core::ids::{GroupId, TopicId};
 /// group names alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requires {
+    /// Not even a token.
+    Nothing,
     /// A valid token. The operation checks the rest.
     Token,
     Publish,
@@ -47,6 +49,7 @@ impl Context {
             topic.map_or_else(|| self.is_authenticated(), |topic| may(self, topic))
         };
         match requires {
+            Requires::Nothing => Ok(()),
             Requires::Token => self.is_authenticated(),
             Requires::Publish => on_topic(Self::may_publish),
             Requires::Consume => on_topic(|cx, topic| cx.may_consume(topic, None))

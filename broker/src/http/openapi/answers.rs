@@ -1,6 +1,7 @@
 //! Adds to the OpenAPI document what many routes have in common: the errors that any change or any
 //! broker can return, and binary bodies.
 
+use crate::http::route::RouteIndex;
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use pubsub_core::wire::error::{ErrorCode, ExtendedCode, PROBLEM_JSON};
@@ -10,92 +11,58 @@ use utoipa::openapi::schema::{
 };
 use utoipa::openapi::{Content, ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
 
-/// Routes that respond from the process's local state.
-const NODE_LOCAL: &[&str] = &[
-    "/livez",
-    "/readyz",
-    "/docs",
-    "/openapi.json",
-    "/metrics",
-    "/stats",
-    "/admin/leader",
-    "/admin/events",
-    "/session",
-];
-/// Routes that need no authentication.
-const OPEN: &[&str] = &["/livez", "/readyz", "/docs", "/openapi.json"];
-/// Routes that add records or partitions to a tenant.
-const ADDING: &[&str] = &[
-    "/topics/{topic}/publish",
-    "/topics/{topic}/import",
-    "/topics/{topic}/import/delayed",
-    "/groups/{group}/redrive",
-    "/admin/topics",
-    "/admin/topics/{name}",
-];
-/// Routes that make changes but have no request body.
-const WITHOUT_BODY: &[&str] = &[
-    "/groups/{group}",
-    "/session",
-    "/topics/{topic}/delayed",
-    "/topics/{topic}/delayed/{id}",
-    "/admin/transactions/{transactional_id}/abort",
-];
-
-/// Adds to each operation the errors and parameters that follow from its path and method.
-pub(super) fn complete(openapi: &mut OpenApi) {
+/// Adds to each operation the errors and parameters that follow from its route and method.
+pub(super) fn complete(openapi: &mut OpenApi, routes: &RouteIndex) {
     for (path, item) in &mut openapi.paths.paths {
-        // Transactions are changed by their coordinators, not by the controller.
-        let admin = path.starts_with("/admin/") && !path.starts_with("/admin/transactions");
-        let local = NODE_LOCAL.contains(&path.as_str());
-        let open = OPEN.contains(&path.as_str());
+        let route = routes.get(path);
         for operation in all(item) {
-            if !open {
+            if !route.is_public() {
                 also(operation, ErrorCode::Unauthenticated);
                 also(operation, ErrorCode::Forbidden);
                 also_extended(operation, ExtendedCode::RateLimited);
             }
-            if !local {
+            if !route.is_local {
                 also(operation, ErrorCode::Unavailable);
             }
             also(operation, ErrorCode::Internal);
             also(operation, ErrorCode::ValidationFailed);
+            if route.selects_partition {
+                also(operation, ErrorCode::PartitionNotFound);
+            }
             describe_path(operation, path);
             name_media_type(operation);
             show_bytes(operation);
         }
         for operation in changes(item) {
-            if !local {
+            if !route.is_local {
                 also(operation, ErrorCode::OutcomeUnknown);
             }
             also(operation, ErrorCode::ForeignOrigin);
-            if ADDING.contains(&path.as_str()) && operation.request_body.is_some() {
+            if route.adds_to_tenant && operation.request_body.is_some() {
                 also_extended(operation, ExtendedCode::QuotaExceeded);
             }
-            if admin {
+            if route.is_changed_by_controller {
                 also(operation, ErrorCode::BrokerUnreachable);
                 also(operation, ErrorCode::Overloaded);
                 has_timeout(operation);
             }
-            if path == "/admin/topics" || path.starts_with("/admin/topics/{name}") {
+            if route.checks_owner {
                 also(operation, ErrorCode::TopicOwned);
                 minds_owner(operation);
             }
-            if operation.request_body.is_some() || !WITHOUT_BODY.contains(&path.as_str()) {
+            if operation.request_body.is_some() || !route.ignores_body {
                 also(operation, ErrorCode::BodyTooLarge);
                 also(operation, ErrorCode::UnsupportedMediaType);
             }
-        }
-        if path == "/topics/{topic}/publish"
-            && let Some(operation) = &mut item.post
-        {
-            one_or_many(operation);
+            if let Some(amend) = route.amend_changes {
+                amend(operation);
+            }
         }
     }
 }
 
 /// Adds descriptions of the path parameters that the handler does not document itself, and adds the
-/// errors for a topic or partition that does not exist.
+/// error for a topic that does not exist.
 fn describe_path(operation: &mut Operation, path: &str) {
     let of_type = |kind| ObjectBuilder::new().schema_type(kind);
     let id = of_type(Type::Integer)
@@ -121,12 +88,6 @@ fn describe_path(operation: &mut Operation, path: &str) {
                 schema.build(),
             );
         }
-    }
-    if path.starts_with("/topics/{topic}")
-        && !path.contains("/keys/")
-        && !path.contains("}/delayed")
-    {
-        also(operation, ErrorCode::PartitionNotFound);
     }
     if path.contains("{topic}") || path.contains("/topics/{name}") {
         also(operation, ErrorCode::TopicNotFound);
@@ -170,7 +131,7 @@ fn show_bytes(operation: &mut Operation) {
 
 /// Declares that a publish has one record or several, with a matching response. The derive macro
 /// allows only one schema per media type.
-fn one_or_many(operation: &mut Operation) {
+pub(in crate::http) fn one_or_many(operation: &mut Operation) {
     let any = |names: &[&str]| {
         let any = names.iter().fold(AnyOfBuilder::new(), |any, name| {
             any.item(Ref::from_schema_name(*name))

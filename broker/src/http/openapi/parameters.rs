@@ -31,16 +31,16 @@ fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
         .find(|operation| operation.method == *method)
 }
 
-/// Validates the query parameters of a request. A forwarded request is not checked, because the
-/// forwarding broker has already validated it and may run a later version with more parameters.
+/// Validates the query parameters of a request that matched the template `path`. A forwarded
+/// request is not checked, because its sender may run a later version with more parameters.
 ///
 /// # Errors
 /// 422 for parameters that the route does not accept, and for parameters without a value.
-pub(crate) fn check(request: &Request, route: Option<&str>) -> Result<(), ServiceError> {
+pub(crate) fn check(request: &Request, path: Option<&str>) -> Result<(), ServiceError> {
     let Some(text) = request.uri().query().filter(|text| !text.is_empty()) else {
         return Ok(());
     };
-    let Some(path) = route else { return Ok(()) };
+    let Some(path) = path else { return Ok(()) };
     if request.headers().contains_key(FORWARDED_HEADER) {
         return Ok(());
     }
@@ -49,7 +49,6 @@ pub(crate) fn check(request: &Request, route: Option<&str>) -> Result<(), Servic
     } else {
         request.method()
     };
-    let path = path.strip_prefix("/v1").unwrap_or(path);
     match operation(method, path) {
         Some(operation) => operation.check(Query::parse(Some(text))),
         None => Ok(()),

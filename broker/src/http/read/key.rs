@@ -13,10 +13,6 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::error::Problem;
 
-/// The route for looking up the empty key. It is separate because `{key}` does not match an empty
-/// path segment.
-pub(crate) const EMPTY_KEY_ROUTE: &str = "/topics/{topic}/keys/";
-
 /// The newest record of a key.
 #[derive(serde::Serialize, utoipa::ToSchema)]
 #[allow(

@@ -6,14 +6,15 @@
 
 use crate::http::access::cookie;
 use crate::http::access::session::{COOKIE, session_cookie, set_cookie};
+use crate::http::route::Route;
 use crate::http::serve::{App, Call};
 use crate::login::Callback;
+use crate::service::authorization::Requires;
 use crate::service::console::{Permissions, permissions};
 use crate::service::error::ServiceResult;
+use axum::Json;
 use axum::extract::{MatchedPath, State};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use http::header::SET_COOKIE;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,13 +24,14 @@ const ATTEMPT_COOKIE: &str = "pubsub_login";
 /// How long a user may take to log in at the provider.
 const ATTEMPT_LIFE: Duration = Duration::from_secs(15 * 60);
 
-pub(super) fn routes() -> Router<App> {
-    Router::new()
-        .route("/login", get(providers))
-        .route("/login:start", post(start))
-        .route("/login:finish", post(finish))
-        .route("/logout", post(logout))
-        .route("/ui/permissions", get(permitted))
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/login", providers, Requires::Nothing),
+        Route::post("/login:start", start, Requires::Nothing),
+        Route::post("/login:finish", finish, Requires::Nothing),
+        Route::post("/logout", logout, Requires::Nothing),
+        Route::get("/ui/permissions", permitted, Requires::Token),
+    ]
 }
 
 async fn providers(State(app): State<App>) -> Json<Value> {

@@ -1,0 +1,294 @@
+//! The declaration of a route: its handlers, and the properties that the middleware and the OpenAPI
+//! document read. Each handler's annotation supplies its method and path.
+
+use super::serve::App;
+use crate::service::authorization::Requires;
+use axum::handler::Handler;
+use axum::routing::{MethodRouter, any, get, post};
+use http::Method;
+use std::collections::HashMap;
+use utoipa::openapi::path::Operation;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+
+/// Declares the [`Route`] of handlers that share a path, each with the [`Requires`] of its method.
+macro_rules! route {
+    ($($($handler:ident)::+ => $requires:ident),+ $(,)?) => {
+        $crate::http::route::Route::described(vec![$((
+            utoipa_axum::routes!($($handler)::+),
+            $crate::service::authorization::Requires::$requires,
+        )),+])
+    };
+}
+pub(super) use route;
+
+/// A path with its handlers and properties.
+pub(super) struct Route {
+    handlers: Handlers,
+    pub(super) properties: Properties,
+}
+
+enum Handlers {
+    /// Handlers that the OpenAPI document describes.
+    Described(Vec<UtoipaMethodRouter<App>>),
+    Undescribed(&'static str, Box<MethodRouter<App>>),
+}
+
+/// The properties of a path. The methods of [`Route`] that set the flags describe them.
+#[derive(Clone, Debug)]
+pub(super) struct Properties {
+    methods: Vec<(Method, Requires)>,
+    other_methods: Requires,
+    is_audited: bool,
+    pub(super) is_probe: bool,
+    pub(super) is_on_probe_port: bool,
+
+    // The remaining properties affect only the OpenAPI document, and through it the query
+    // parameters that are accepted.
+    pub(super) is_local: bool,
+    pub(super) is_changed_by_controller: bool,
+    pub(super) checks_owner: bool,
+    pub(super) selects_partition: bool,
+    pub(super) adds_to_tenant: bool,
+    pub(super) ignores_body: bool,
+    pub(super) amend_changes: Option<fn(&mut Operation)>,
+}
+
+impl Properties {
+    /// The properties of a path that declares none. Every method requires an administrator.
+    pub(super) const DEFAULT: Self = Self {
+        methods: Vec::new(),
+        other_methods: Requires::Administrator,
+        is_audited: false,
+        is_probe: false,
+        is_on_probe_port: false,
+        is_local: false,
+        is_changed_by_controller: false,
+        checks_owner: false,
+        selects_partition: false,
+        adds_to_tenant: false,
+        ignores_body: false,
+        amend_changes: None,
+    };
+
+    /// Returns the permission that a request with this method requires.
+    pub(super) fn requires(&self, method: &Method) -> Requires {
+        let method = match *method {
+            // Browsers send preflight requests without credentials.
+            Method::OPTIONS => return Requires::Nothing,
+            Method::HEAD => &Method::GET,
+            _ => method,
+        };
+        let declared = self.methods.iter().find(|(known, _)| known == method);
+        declared.map_or(self.other_methods, |(_, requires)| *requires)
+    }
+
+    /// Returns whether none of the path's handlers needs a token.
+    pub(super) fn is_public(&self) -> bool {
+        let is_open = |(_, requires): &(Method, Requires)| *requires == Requires::Nothing;
+        !self.methods.is_empty() && self.methods.iter().all(is_open)
+    }
+
+    /// Returns whether a forbidden request with this method is written to the audit log.
+    pub(super) fn is_audited(&self, method: &Method) -> bool {
+        self.is_audited && ![Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
+    }
+}
+
+impl Route {
+    /// Declares annotated handlers that share their paths. See [`route!`].
+    pub(super) fn described(handlers: Vec<(UtoipaMethodRouter<App>, Requires)>) -> Self {
+        let mut properties = Properties::DEFAULT;
+        for ((_, described, _), requires) in &handlers {
+            for item in described.paths.values() {
+                let operations = [
+                    (Method::GET, &item.get),
+                    (Method::POST, &item.post),
+                    (Method::PUT, &item.put),
+                    (Method::PATCH, &item.patch),
+                    (Method::DELETE, &item.delete),
+                ];
+                for (method, operation) in operations {
+                    if operation.is_some() {
+                        properties.methods.push((method, *requires));
+                    }
+                }
+            }
+        }
+
+        let handlers = handlers.into_iter().map(|(handler, _)| handler).collect();
+        Self {
+            handlers: Handlers::Described(handlers),
+            properties,
+        }
+    }
+
+    /// Declares a `GET` route that is not in the OpenAPI document.
+    pub(super) fn get<T: 'static>(
+        path: &'static str,
+        handler: impl Handler<T, App>,
+        requires: Requires,
+    ) -> Self {
+        Self::undescribed(path, get(handler), vec![(Method::GET, requires)])
+    }
+
+    /// Declares a `POST` route that is not in the OpenAPI document.
+    pub(super) fn post<T: 'static>(
+        path: &'static str,
+        handler: impl Handler<T, App>,
+        requires: Requires,
+    ) -> Self {
+        Self::undescribed(path, post(handler), vec![(Method::POST, requires)])
+    }
+
+    /// Declares a route for all methods that is not in the OpenAPI document.
+    pub(super) fn any<T: 'static>(
+        path: &'static str,
+        handler: impl Handler<T, App>,
+        requires: Requires,
+    ) -> Self {
+        Self::undescribed(path, any(handler), Vec::new()).other_methods(requires)
+    }
+
+    fn undescribed(
+        path: &'static str,
+        handler: MethodRouter<App>,
+        methods: Vec<(Method, Requires)>,
+    ) -> Self {
+        Self {
+            handlers: Handlers::Undescribed(path, Box::new(handler)),
+            properties: Properties {
+                methods,
+                ..Properties::DEFAULT
+            },
+        }
+    }
+
+    /// Lets callers with this permission, instead of only administrators, get 405 for a method that
+    /// has no handler.
+    pub(super) fn other_methods(mut self, requires: Requires) -> Self {
+        self.properties.other_methods = requires;
+        self
+    }
+
+    /// Writes forbidden changes to the audit log. This is for every route that changes anything
+    /// other than records and committed offsets.
+    pub(super) fn audited(mut self) -> Self {
+        self.properties.is_audited = true;
+        self
+    }
+
+    /// Serves the route even while the broker is over its connection limit.
+    pub(super) fn probe(mut self) -> Self {
+        self.properties.is_probe = true;
+        self
+    }
+
+    /// Also serves the route on the probe port, **without authentication**.
+    pub(super) fn on_probe_port(mut self) -> Self {
+        self.properties.is_on_probe_port = true;
+        self
+    }
+
+    /// Documents that the route responds from this process's state, so it is never unavailable.
+    pub(super) fn local(mut self) -> Self {
+        self.properties.is_local = true;
+        self
+    }
+
+    /// Documents that changes go to the controller, and accept `timeout_ms`.
+    pub(super) fn changed_by_controller(mut self) -> Self {
+        self.properties.is_changed_by_controller = true;
+        self
+    }
+
+    /// Documents that changes accept `owner_uid`, and fail for a topic with another owner.
+    pub(super) fn checks_owner(mut self) -> Self {
+        self.properties.checks_owner = true;
+        self
+    }
+
+    /// Documents that a request can name a partition that does not exist.
+    pub(super) fn selects_partition(mut self) -> Self {
+        self.properties.selects_partition = true;
+        self
+    }
+
+    /// Documents that changes with a body add records or partitions, and so can exceed a quota.
+    pub(super) fn adds_to_tenant(mut self) -> Self {
+        self.properties.adds_to_tenant = true;
+        self
+    }
+
+    /// Documents that changes that describe no body do not reject one either.
+    pub(super) fn ignores_body(mut self) -> Self {
+        self.properties.ignores_body = true;
+        self
+    }
+
+    /// Adds to the description of changes what their annotations cannot express.
+    pub(super) fn amend_changes(mut self, amend: fn(&mut Operation)) -> Self {
+        self.properties.amend_changes = Some(amend);
+        self
+    }
+
+    /// Returns the path template, and any older one that the route still serves.
+    pub(super) fn paths(&self) -> Vec<&str> {
+        match &self.handlers {
+            Handlers::Described(handlers) => {
+                let paths = handlers.iter().flat_map(|(_, all, _)| all.paths.keys());
+                let mut paths: Vec<&str> = paths.map(String::as_str).collect();
+                paths.dedup();
+                paths
+            }
+            Handlers::Undescribed(path, _) => vec![path],
+        }
+    }
+}
+
+/// Returns the router and the OpenAPI description of routes.
+pub(super) fn router(routes: impl IntoIterator<Item = Route>) -> OpenApiRouter<App> {
+    let mut router = OpenApiRouter::new();
+    for route in routes {
+        router = match route.handlers {
+            Handlers::Described(handlers) => {
+                handlers.into_iter().fold(router, OpenApiRouter::routes)
+            }
+            Handlers::Undescribed(path, handler) => router.route(path, *handler),
+        };
+    }
+    router
+}
+
+/// The properties of routes, by path template.
+pub(super) struct RouteIndex(HashMap<String, Properties>);
+
+impl RouteIndex {
+    /// Indexes the properties of `routes`.
+    ///
+    /// # Panics
+    /// If two routes have the same path, because one's properties would hide the other's.
+    pub(super) fn new<'a>(routes: impl IntoIterator<Item = &'a Route>) -> Self {
+        let mut by_path = HashMap::new();
+        for route in routes {
+            for path in route.paths() {
+                let earlier = by_path.insert(path.to_owned(), route.properties.clone());
+                assert!(earlier.is_none(), "{path} is declared twice");
+            }
+        }
+        Self(by_path)
+    }
+
+    /// Returns the properties of a path template without the version prefix.
+    pub(super) fn get(&self, path: &str) -> &Properties {
+        static UNDECLARED: Properties = Properties::DEFAULT;
+        self.0.get(path).unwrap_or(&UNDECLARED)
+    }
+}
+
+/// The route that a request has matched.
+#[derive(Clone, Copy)]
+pub(super) struct Matched<'a> {
+    /// The path template, without the version prefix.
+    pub(super) path: &'a str,
+    pub(super) properties: &'a Properties,
+}
