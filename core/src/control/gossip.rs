@@ -36,7 +36,8 @@ pub struct GossipEntry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
     /// The founders that this broker is configured with. While it is the controller, it makes these
-    /// brokers voters again if they lose their vote. `None` from releases before 0.3.0.
+    /// brokers voters again if they lose their vote. It is never `None` from release 0.3.0 on, so
+    /// its absence identifies an outdated broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<BrokerId>>,
 }

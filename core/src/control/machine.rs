@@ -6,7 +6,6 @@ use super::image::{BALANCE_LEVEL, Image};
 use super::rebalance::BalanceMode;
 use super::state::{Bootstrap, Election, Role};
 use super::timing::Timing;
-use super::upgrade::outdated_process;
 use super::{Action, ControlConfig, Counters, Event, Hard, Input, Status, event};
 use crate::Mono;
 use crate::health::assessment::Assessment;
@@ -456,12 +455,8 @@ impl Control {
         self.known.insert(from);
         self.gossip.heard_from(from);
         self.counters.election_messages_received += u64::from(is_election(&message));
-        if let Some((id, run_id)) = outdated_process(from, &message) {
-            self.meet_outdated(now, id, run_id);
-            // Gossip is still merged, because the refusal may need the address in it.
-            if self.halted || !matches!(message, Message::Gossip(_)) {
-                return;
-            }
+        if self.screen_release(now, from, &message).is_break() {
+            return;
         }
         match message {
             Message::Election { round, epoch, .. } => self.on_election(now, from, round, epoch),

@@ -10,6 +10,7 @@ use super::machine::Control;
 use crate::Mono;
 use crate::ids::{BrokerId, RunId};
 use crate::wire::internal::Message;
+use std::ops::ControlFlow;
 
 /// The feature level that every running broker must support. Release 0.3.0 introduced it.
 const PEER_LEVEL_MIN: u16 = 8;
@@ -19,27 +20,50 @@ const PEER_LEVEL_MIN: u16 = 8;
 const ESTABLISHED_AFTER_MS: Mono = 30_000;
 
 impl Control {
-    /// Stops either this process or an outdated one, whichever is joining the cluster. If both are,
-    /// this one stops, because it cannot tell whether the other is serving clients.
-    pub(super) fn meet_outdated(&mut self, now: Mono, id: BrokerId, run_id: RunId) {
-        let is_established = now >= self.unregistered_at + ESTABLISHED_AFTER_MS;
-        let stays = self.applied.as_ref().is_some_and(|image| {
-            let is_other_joining = image.registered(id, run_id).is_none();
-            image.feature_level >= PEER_LEVEL_MIN
-                || (self.is_registered() && (is_other_joining || is_established))
-        });
+    /// Reacts if a message reveals an outdated process. Returns whether to handle the message.
+    pub(super) fn screen_release(
+        &mut self,
+        now: Mono,
+        from: BrokerId,
+        message: &Message,
+    ) -> ControlFlow<()> {
+        let Some((id, run_id)) = outdated_process(from, message) else {
+            return ControlFlow::Continue(());
+        };
 
         let reason = outdated_broker_message(id);
-        if stays {
-            self.send(id, Message::RegisterRefused { run_id, reason });
-        } else {
+        if !self.takes_precedence(now, id, run_id) {
             self.halt(reason);
+            return ControlFlow::Break(());
         }
+        self.send(id, Message::RegisterRefused { run_id, reason });
+
+        // Gossip is still merged, because the refusal may need the address in it.
+        if matches!(message, Message::Gossip(_)) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    }
+
+    /// Returns whether this process stays and the outdated one exits. The one that is joining the
+    /// cluster exits. If both are, this one does, because the other may be serving clients.
+    fn takes_precedence(&self, now: Mono, id: BrokerId, run_id: RunId) -> bool {
+        let Some(image) = &self.applied else {
+            return false;
+        };
+        if image.feature_level >= PEER_LEVEL_MIN {
+            return true;
+        }
+
+        let is_other_joining = image.registered(id, run_id).is_none();
+        let is_established = now >= self.unregistered_at + ESTABLISHED_AFTER_MS;
+        self.is_registered() && (is_other_joining || is_established)
     }
 }
 
 /// Returns the running process of an outdated release that a message reveals, if any.
-pub(super) fn outdated_process(from: BrokerId, message: &Message) -> Option<(BrokerId, RunId)> {
+fn outdated_process(from: BrokerId, message: &Message) -> Option<(BrokerId, RunId)> {
     if let Message::Register(registration) = message {
         let is_outdated = registration.versions.1 < PEER_LEVEL_MIN;
         return is_outdated.then_some((registration.id, registration.run_id));
