@@ -258,9 +258,6 @@ pub const BODY_TIMEOUT_MS: u64 = 30_000;
 /// How many bytes of an oversized body are still read and discarded, so that the client gets the
 /// error response instead of a broken connection.
 pub const BODY_DISCARDED_MAX: usize = 64 << 20;
-/// Maximum size of a forwarded response from another broker, in bytes. It allows for a full page
-/// and one more record, which JSON escapes can make six times as large.
-pub const FORWARD_ANSWER_BYTES_MAX: usize = POLL_BYTES_MAX + 6 * RECORD_BYTES_MAX + (1 << 20);
 /// Maximum size of a response to a typed request between brokers, in bytes. It allows for a full
 /// page and one large batch.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);

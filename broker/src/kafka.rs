@@ -2,12 +2,12 @@
 //! clients.
 
 mod admin;
-pub(crate) mod fetch;
+mod fetch;
 mod frames;
 mod groups;
 mod log_dirs;
 mod metadata;
-pub(crate) mod offsets;
+mod offsets;
 mod outbox;
 pub(crate) mod outside;
 mod produce;

@@ -45,8 +45,6 @@ pub enum Feature {
     LargeKafkaBatches,
     /// A topic may raise its record limit above the default.
     LargeRecords,
-    /// A broker understands PAUSE. An older one would drop the whole bundle of messages.
-    Pause,
     /// Records can be deleted on request, so a log can start inside a batch.
     Purge,
     /// The image holds rebalances and manual placement, and brokers can be forgotten.
@@ -73,7 +71,7 @@ impl Feature {
             Self::KafkaBatches => 5,
             Self::Compaction => 6,
             Self::Queues => 7,
-            Self::AllDeadLetters | Self::Backups | Self::DelayCancellation | Self::Deduplication | Self::ExtendedGrants | Self::GroupExpiry | Self::GrownTopics | Self::JobControl | Self::KafkaGroups | Self::KeyLookup | Self::LargeKafkaBatches | Self::LargeRecords | Self::Pause | Self::Purge | Self::Rebalancing | Self::Redrive | Self::Tenants | Self::TopicExtras | Self::Transactions => 8,
+            Self::AllDeadLetters | Self::Backups | Self::DelayCancellation | Self::Deduplication | Self::ExtendedGrants | Self::GroupExpiry | Self::GrownTopics | Self::JobControl | Self::KafkaGroups | Self::KeyLookup | Self::LargeKafkaBatches | Self::LargeRecords | Self::Purge | Self::Rebalancing | Self::Redrive | Self::Tenants | Self::TopicExtras | Self::Transactions => 8,
             Self::Notices => 9,
         }
     }

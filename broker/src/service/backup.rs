@@ -10,7 +10,6 @@ use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use crate::service::levels::refuse_older_brokers;
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::{ImportError};
@@ -37,13 +36,13 @@ pub(crate) fn success() -> Change {
 
 /// Rejects an export that would be incomplete.
 async fn allow_export(service: &Service) -> ServiceResult<()> {
-    let image = service.image().await?;
+    service.image().await?;
     // An unregistered broker's metadata may lack topics and grants, and the export would silently
     // omit their entries.
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));
     }
-    refuse_older_brokers(&image, Feature::Backups, "export data for a backup")
+    Ok(())
 }
 
 /// Returns the topic of an import.

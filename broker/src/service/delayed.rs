@@ -8,7 +8,6 @@ use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
-use crate::service::levels::refuse_older_brokers;
 use crate::service::memory::{Lease, no_memory};
 use crate::service::topics::Topic;
 use bytes::Bytes;
@@ -72,8 +71,7 @@ impl Service {
     /// Counts a topic's pending records, and returns up to `limit` of them from a position on.
     ///
     /// # Errors
-    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic, and while an older broker
-    /// runs.
+    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic.
     pub(crate) async fn list_delayed(
         &self,
         cx: &Context,
@@ -83,7 +81,6 @@ impl Service {
     ) -> ServiceResult<PendingPage> {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
-        refuse_older_brokers(&*self.image().await?, Feature::DelayCancellation, "list delayed records")?;
         let quota_bytes = self
             .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;

@@ -55,19 +55,6 @@ impl Service {
     }
 }
 
-/// Checks that all running brokers support a feature, for a request that stores nothing. The
-/// cluster's feature level is not raised, because that would prevent a rollback.
-///
-/// # Errors
-/// `UNSUPPORTED` while an older broker runs.
-pub(super) fn refuse_older_brokers(image: &Image, feature: Feature, action: &str) -> ServiceResult<()> {
-    let Some(id) = older_broker(image, feature) else {
-        return Ok(());
-    };
-    let detail = format!("broker {id} is too old to {action}: upgrade it to 0.3.0 or later");
-    Err(ServiceError::new(ProblemCode::Unsupported, detail))
-}
-
 /// Returns a running broker that does not support a feature.
 fn older_broker(image: &Image, feature: Feature) -> Option<BrokerId> {
     let older = image

@@ -253,28 +253,8 @@ impl Service {
         if is_here || view.leader == self.id {
             return self.search_time_here(at, offsets, query).await;
         }
-        let found = self
-            .query_peer(
-                view.leader,
-                &Request::SearchTime(at, offsets, query),
-                SEARCH_WITHIN,
-            )
-            .await;
-        match (found, query) {
-            // A leader that runs 0.2.0 can only search by the time of the append.
-            (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(Feature::LargeKafkaBatches) => {
-                let offset = self
-                    .offset_at(view.leader, at, Start::Timestamp(timestamp_ms))
-                    .await?;
-                let found = Timestamped {
-                    offset,
-                    timestamp_ms,
-                    leader_epoch: view.ends.leader_epoch,
-                };
-                Ok((offset < view.ends.high_watermark).then_some(found))
-            }
-            (found, _) => found,
-        }
+        let request = Request::SearchTime(at, offsets, query);
+        self.query_peer(view.leader, &request, SEARCH_WITHIN).await
     }
 
     /// As [`Service::search_time`], among offsets that this broker's replica has committed.

@@ -9,7 +9,7 @@ use super::image::{Image, TopicConfig};
 use super::kafka_settings::{self, Edit};
 use super::{Refusal};
 use crate::ids::{BrokerId, TopicId, TopicName};
-use crate::limits::{DEDUP_WINDOW_MS_MAX, REPLICATION_FACTOR_MAX};
+use crate::limits::DEDUP_WINDOW_MS_MAX;
 use crate::peer::{Change, TopicChange};
 use crate::wire::admin::{TopicCreation, Partitioner, TopicPatch};
 use serde::{Deserialize, Serialize};
@@ -130,47 +130,6 @@ impl Change {
         self
     }
 
-    /// Returns the same change for a controller that does not support extras, or `None` if it
-    /// cannot be expressed without them.
-    pub fn without_extras(&self) -> Option<Self> {
-        let Self::Topic {
-            name,
-            owner_uid,
-            change,
-            extras,
-        } = self
-        else {
-            return Some(self.clone());
-        };
-        if extras.is_empty() {
-            return Some(self.clone());
-        }
-        let TopicChange::Create {
-            request,
-            id,
-            take_ownership,
-        } = &**change
-        else {
-            return None;
-        };
-        let plain = settled(&request.settings(), None, REPLICATION_FACTOR_MAX);
-        let mut config = kafka_settings::edited(&plain, false, &extras.edits).ok()?;
-        config.partitioner = extras.partitioner.unwrap_or_default();
-        config.dedup_window_ms = extras.dedup_window_ms.flatten();
-        if !kafka_settings::reduce_to_fields(&mut config) || !extras.replicas.is_empty() {
-            return None;
-        }
-        let names_min_isr =
-            request.min_isr.is_some() || extras.edits.contains_key(kafka_settings::MIN_ISR);
-        let settings = TopicPatch::like(&config).with_partitions(request.partitions).with_replication_factor(request.replication_factor).with_min_isr(names_min_isr.then_some(config.min_isr)).with_owner(Some(config.owner.clone()));
-        let request = TopicCreation::new(&request.name, settings).with_owner_id(request.owner_id);
-        let change = TopicChange::Create {
-            request,
-            id: *id,
-            take_ownership: *take_ownership,
-        };
-        Some(Self::topic(name.clone(), owner_uid.clone(), change))
-    }
 }
 
 #[cfg(test)]
@@ -278,32 +237,6 @@ mod tests {
         ] {
             assert!(applied(other).is_err(), "{other:?}");
         }
-    }
-
-    #[test]
-    fn an_older_controller_gets_kafka_settings_as_fields_or_not_at_all() {
-        let creation = |settings| {
-            let request = TopicCreation::new("a", settings);
-            let change = TopicChange::Create {
-                request,
-                id: ID,
-                take_ownership: false,
-            };
-            Change::topic(TopicName::try_from("a").unwrap(), None, change)
-        };
-        let older = |settings| {
-            creation(TopicPatch::default())
-                .with(set(settings))
-                .without_extras()
-        };
-        let expected = creation(TopicPatch::default().with_compact(Some(true)).with_min_isr(Some(2)));
-        let found = older(&[
-            ("cleanup.policy", "compact"),
-            ("retention.ms", "5"),
-            ("min.insync.replicas", "2"),
-        ]);
-        assert_eq!(format!("{found:?}"), format!("{:?}", Some(expected)));
-        assert!(older(&[("segment.ms", "5")]).is_none());
     }
 
     #[test]

@@ -13,7 +13,6 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::peer::messages::Pause;
 use std::collections::BTreeMap;
 
-
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 
 /// The pauses that the controller has requested.
@@ -62,11 +61,7 @@ impl Handovers {
         if self.is_postponed(now, image, op) {
             return Readiness::Waiting;
         }
-        let pauses = image
-            .brokers
-            .get(&leader)
-            .is_some_and(|broker| broker.supports(Feature::Pause));
-        if !pauses || !image.is_alive(leader) {
+        if !image.is_alive(leader) {
             return Readiness::Ready;
         }
         let known = self

@@ -456,6 +456,9 @@ impl Control {
         self.known.insert(from);
         self.gossip.heard_from(from);
         self.counters.election_messages_received += u64::from(is_election(&message));
+        if self.screen_release(now, from, &message).is_break() {
+            return;
+        }
         match message {
             Message::Election { round, epoch, .. } => self.on_election(now, from, round, epoch),
             Message::Ok { .. } => self.on_ok(now, from, message),

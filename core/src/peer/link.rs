@@ -4,18 +4,16 @@
 //! Integers are little-endian. A frame is `body length u32 · number u32 · kind u8 · body`. A
 //! request body is JSON, the format of [`crate::peer::replicate`], or an [`AppendRequest`]: `topic
 //! 16 bytes · partition u32 · acks u8 · expected end u64, all ones for any · timeout in
-//! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A forwarded client request and
-//! its response are `head length u32 · head, JSON · body`.
+//! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A typed request and its
+//! response are `head length u32 · head, JSON · body`.
 
 use crate::ids::{Offset, TopicId, TopicPartition};
-use crate::kafka::answers::Fetched;
-use crate::kafka::requests::FetchFrom;
 use crate::limits::LINK_BODY_BYTES_MAX;
 use crate::partition::Acks;
 use crate::record::{Batch, BatchError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use uuid::Uuid;
 
 /// The type of a request. A response has the same kind as its request.
@@ -36,10 +34,7 @@ pub enum Kind {
     /// A list of partitions. The response has the [`crate::peer::messages::PartitionEnds`] of those
     /// that the receiver leads.
     Ends = 5,
-    /// A forwarded client request with a [`RequestHead`]. The response has an [`AnswerHead`].
-    Request = 6,
-    /// A forwarded request of a Kafka client, as a [`KafkaRequest`].
-    Kafka = 7,
+    // Release 0.2.0 used the numbers 6 and 7.
     /// A [`crate::group::work::Peek`], which scans the records of a work queue. The response is an
     /// `Option` of [`crate::group::work::Found`].
     Look = 8,
@@ -116,8 +111,6 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         3 => Kind::Ping,
         4 => Kind::Group,
         5 => Kind::Ends,
-        6 => Kind::Request,
-        7 => Kind::Kafka,
         8 => Kind::Look,
         9 => Kind::Delayed,
         10 => Kind::Rpc,
@@ -133,74 +126,6 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         kind,
         body: input.split_to(length).freeze(),
     }))
-}
-
-/// The head of a client request that is forwarded to another broker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestHead {
-    /// The HTTP method.
-    pub method: String,
-    /// Path and query.
-    pub path: String,
-    /// The relevant request headers.
-    pub headers: Vec<(String, String)>,
-}
-
-/// The head of the response to a forwarded request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AnswerHead {
-    /// The HTTP status code.
-    pub status: u16,
-    /// All response headers.
-    pub headers: Vec<(String, String)>,
-}
-
-/// A Kafka client's request about partitions that another broker leads.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KafkaRequest {
-    /// Fetches records. The response head lists each [`Fetched`] with the length of its batches,
-    /// and the body holds the batches.
-    Fetch {
-        /// The partitions to read, and where to start in each.
-        wanted: Vec<(TopicPartition, FetchFrom)>,
-        /// Approximate maximum size for all partitions together.
-        bytes_max: usize,
-        /// How long to wait for the first records, in milliseconds.
-        wait_ms: u64,
-    },
-    /// Looks up the offset for a timestamp, given as the Kafka client sent it. The response is a
-    /// [`crate::kafka::answers::Listed`].
-    ListOffset(TopicPartition, i64),
-}
-
-/// Encodes fetched records as the response to a broker that forwarded a Kafka client's fetch.
-pub fn write_fetched(all: &[Fetched]) -> Vec<u8> {
-    let length = |fetched: &Fetched| fetched.batches.iter().map(Bytes::len).sum::<usize>();
-    let heads: Vec<_> = all
-        .iter()
-        .map(|fetched| (fetched, length(fetched)))
-        .collect();
-    let mut written = write_head(&heads).to_vec();
-    all.iter()
-        .flat_map(|fetched| &fetched.batches)
-        .for_each(|batch| written.extend_from_slice(batch));
-    written
-}
-
-/// Decodes the output of [`write_fetched`], or returns `None` if the input is malformed.
-pub fn read_fetched(whole: Bytes) -> Option<Vec<Fetched>> {
-    let (heads, mut body) = read_head::<Vec<(Fetched, usize)>>(whole)?;
-    let with_batches = |(fetched, length): (Fetched, usize)| {
-        let batches = (length <= body.len()).then(|| body.split_to(length))?;
-        Some(Fetched {
-            batches: Some(batches)
-                .filter(|all| !all.is_empty())
-                .into_iter()
-                .collect(),
-            ..fetched
-        })
-    };
-    heads.into_iter().map(with_batches).collect()
 }
 
 /// Encodes a head as length-prefixed JSON, to be sent before the body.
@@ -335,10 +260,7 @@ mod tests {
 
     #[test]
     fn a_head_is_parted_from_its_body_and_a_lie_about_its_length_is_noticed() {
-        let head = AnswerHead {
-            status: 200,
-            headers: vec![("a".to_owned(), "b".to_owned())],
-        };
+        let head = (200, "a".to_owned());
         let whole = [&write_head(&head)[..], b"body"].concat();
         assert_eq!(
             read_head(whole.clone().into()),
@@ -346,29 +268,7 @@ mod tests {
         );
         for cut in 0..whole.len() - 4 {
             assert_eq!(
-                read_head::<AnswerHead>(Bytes::copy_from_slice(&whole[..cut])),
-                None,
-                "{cut} bytes"
-            );
-        }
-    }
-
-    #[test]
-    fn records_for_a_client_of_another_broker_come_back_with_their_partitions() {
-        let fetched = |high_watermark, batches: &'static [u8]| Fetched {
-            high_watermark,
-            batches: Some(Bytes::from_static(batches))
-                .filter(|all| !all.is_empty())
-                .into_iter()
-                .collect(),
-            ..Fetched::default()
-        };
-        let all = [fetched(3, b"abc"), fetched(0, b""), fetched(9, b"d")];
-        let written = write_fetched(&all);
-        assert_eq!(read_fetched(written.clone().into()), Some(all.to_vec()));
-        for cut in 0..written.len() {
-            assert_eq!(
-                read_fetched(Bytes::copy_from_slice(&written[..cut])),
+                read_head::<(u16, String)>(Bytes::copy_from_slice(&whole[..cut])),
                 None,
                 "{cut} bytes"
             );
