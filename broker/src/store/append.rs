@@ -10,7 +10,7 @@ use super::segment::SegmentFile;
 use super::shared::Shared;
 
 use pubsub_core::ids::{TopicId, TopicPartition};
-use rusqlite::{Connection, ProblemCode, OptionalExtension, params};
+use rusqlite::{Connection, ErrorCode, OptionalExtension, params};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -133,7 +133,7 @@ impl Appender {
                 Err(error)
                     if is_corruption(&error)
                         || shared.segments.is_missing(id)
-                        || error.sqlite_error_code() == Some(ProblemCode::ConstraintViolation) =>
+                        || error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) =>
                 {
                     shared.suspect_segment(names, id)?;
                     return Err(StoreError::CorruptSegment(id, error));

@@ -7,7 +7,7 @@
 
 use super::error::is_full;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, ProblemCode};
+use rusqlite::{Connection, ErrorCode};
 use std::time::{Duration, Instant};
 
 /// How long a checkpoint waits for readers. Readers in this process finish a page in milliseconds.
@@ -158,7 +158,7 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Log> {
         // Not fatal: a lack of space is detected before anything is synced, and the log keeps its
         // contents.
         Err(error)
-            if is_full(&error) || error.sqlite_error_code() == Some(ProblemCode::DatabaseBusy) =>
+            if is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) =>
         {
             Ok(Log {
                 pages: 0,

@@ -2,7 +2,7 @@
 
 use super::key_id::KeyIds;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
-use rusqlite::ProblemCode;
+use rusqlite::ErrorCode;
 use std::path::{Path, PathBuf};
 
 /// An error from an operation on an open store.
@@ -98,7 +98,7 @@ impl StoreError {
         let code = error.sqlite_error_code();
         matches!(
             code,
-            Some(ProblemCode::DatabaseCorrupt | ProblemCode::SystemIoFailure)
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::SystemIoFailure)
         )
     }
 }
@@ -276,7 +276,7 @@ pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
     is_full(error)
         || matches!(
             code,
-            Some(ProblemCode::DatabaseBusy | ProblemCode::DatabaseLocked | ProblemCode::CannotOpen)
+            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::CannotOpen)
         )
 }
 
@@ -294,7 +294,7 @@ pub(super) fn io_error(error: &std::io::Error) -> rusqlite::Error {
 
 /// Returns whether the disk was full.
 pub(super) fn is_full(error: &rusqlite::Error) -> bool {
-    error.sqlite_error_code() == Some(ProblemCode::DiskFull)
+    error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
 
 /// Returns an SQLite corruption error for a failed check.
@@ -313,7 +313,7 @@ pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
         Error::SqliteFailure(failure, _) => {
             matches!(
                 failure.code,
-                ProblemCode::DatabaseCorrupt | ProblemCode::NotADatabase | ProblemCode::TooBig
+                ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::TooBig
             ) || matches!(
                 failure.extended_code,
                 ffi::SQLITE_ERROR | ffi::SQLITE_IOERR_SHORT_READ | ffi::SQLITE_READONLY_DBMOVED

@@ -65,7 +65,7 @@ pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, 
         });
     }
     close_without_log(old).map_err(|source| match source.sqlite_error_code() {
-        Some(rusqlite::ProblemCode::DatabaseBusy) => io("migrate", &paths.records)(
+        Some(rusqlite::ErrorCode::DatabaseBusy) => io("migrate", &paths.records)(
             std::io::Error::other("another program has the file open, or the disk is full"),
         ),
         _ => OpenError::sqlite(&paths.records, source),

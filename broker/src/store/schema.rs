@@ -367,7 +367,7 @@ fn check_identity(
     };
     let (objects, application_id, version) =
         identity().map_err(|source| match source.sqlite_error_code() {
-            Some(rusqlite::ProblemCode::NotADatabase) => OpenError::NotOurs {
+            Some(rusqlite::ErrorCode::NotADatabase) => OpenError::NotOurs {
                 path: path.to_owned(),
             },
             _ => OpenError::sqlite(path, source),
