@@ -13,6 +13,8 @@ mod positions;
 mod queue;
 pub mod records;
 pub mod redrive;
+pub mod requests;
+mod session;
 pub mod stream;
 pub mod transactions;
 pub mod work;
@@ -36,43 +38,79 @@ pub struct Held {
     pub owned: Option<Vec<u32>>,
 }
 
-/// A request to the coordinator of a reader.
+/// The fields of [`GroupRequest::Join`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinTopic {
+    /// The group or standalone consumer that reads.
+    pub reader: Reader,
+    /// The member; required for groups.
+    pub consumer: Option<ConsumerId>,
+    /// The topic to read.
+    pub topic: TopicId,
+    /// How many partitions the topic has.
+    pub partitions: u32,
+    /// Whether to wait as a standby instead of being rejected when no partition is free.
+    pub standby: bool,
+    /// The member's current epoch and partitions. If `None`, the member is admitted again when
+    /// necessary, and holds no partitions between requests.
+    #[serde(default)]
+    pub held: Option<Held>,
+    /// Whether to start a new membership under this consumer name. The previous member with the
+    /// name is fenced, and the new member inherits its partitions. If `held` is set too, the
+    /// request fails when another instance has taken over the name.
+    #[serde(default)]
+    pub anew: bool,
+    /// A random id that distinguishes consumers that use the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// The session timeout from now on, in milliseconds. `None` keeps the previous timeout, or
+    /// the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_ms: Option<u64>,
+    /// The client details of a Kafka member. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<Profile>,
+}
+
+/// The fields of [`GroupRequest::Commit`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitOffset {
+    /// The group or standalone consumer whose offset is committed.
+    pub reader: Reader,
+    /// The committing member. Without one, a commit to a group is accepted only while the group
+    /// has no members.
+    pub consumer: Option<ConsumerId>,
+    pub topic: TopicId,
+    pub partition: u32,
+    pub offset: i64,
+    /// The last epoch that the member received. The commit is rejected if the partition was
+    /// assigned to the member after that epoch.
+    #[serde(default)]
+    pub member_epoch: Option<u64>,
+    /// Whether this is a retry. A retry must not undo a later commit that the same reader has
+    /// made in the meantime.
+    #[serde(default)]
+    pub again: bool,
+    /// The consumer's instance id, as in [`JoinTopic`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// Extra data that Kafka clients store with the offset. Requires
+    /// [`kafka::KAFKA_GROUPS_LEVEL`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotation: Option<Annotation>,
+    /// The transaction that this commit belongs to. Its marker commits or aborts the offset.
+    /// Requires [`transactions::TRANSACTIONS_LEVEL`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transaction: Option<InTransaction>,
+}
+
+/// The envelope in which a request travels to its coordinator. Callers use [`requests`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub enum GroupRequest {
     /// Creates or renews a group membership, and returns the partitions that the member may read.
     /// For a reader that is not a group, it only returns the committed offsets.
-    Join {
-        /// The group or standalone consumer that reads.
-        reader: Reader,
-        /// The member; required for groups.
-        consumer: Option<ConsumerId>,
-        /// The topic to read.
-        topic: TopicId,
-        /// How many partitions the topic has.
-        partitions: u32,
-        /// Whether to wait as a standby instead of being rejected when no partition is free.
-        standby: bool,
-        /// The member's current epoch and partitions. If `None`, the member is admitted again when
-        /// necessary, and holds no partitions between requests.
-        #[serde(default)]
-        held: Option<Held>,
-        /// Whether to start a new membership under this consumer name. The previous member with the
-        /// name is fenced, and the new member inherits its partitions. If `held` is set too, the
-        /// request fails when another instance has taken over the name.
-        #[serde(default)]
-        anew: bool,
-        /// A random id that distinguishes consumers that use the same name.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        instance: Option<String>,
-        /// The session timeout from now on, in milliseconds. `None` keeps the previous timeout, or
-        /// the default.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        session_ms: Option<u64>,
-        /// The client details of a Kafka member. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        profile: Option<Profile>,
-    },
+    Join(JoinTopic),
     /// Ends a membership.
     Leave {
         group: GroupId,
@@ -86,35 +124,7 @@ pub enum GroupRequest {
         member_epoch: Option<u64>,
     },
     /// Commits the offset of the last processed record (−1 for none).
-    Commit {
-        /// The group or standalone consumer whose offset is committed.
-        reader: Reader,
-        /// The committing member. Without one, a commit to a group is accepted only while the group
-        /// has no members.
-        consumer: Option<ConsumerId>,
-        topic: TopicId,
-        partition: u32,
-        offset: i64,
-        /// The last epoch that the member received. The commit is rejected if the partition was
-        /// assigned to the member after that epoch.
-        #[serde(default)]
-        member_epoch: Option<u64>,
-        /// Whether this is a retry. A retry must not undo a later commit that the same reader has
-        /// made in the meantime.
-        #[serde(default)]
-        again: bool,
-        /// The consumer's instance id, as in `Join`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        instance: Option<String>,
-        /// Extra data that Kafka clients store with the offset. Requires
-        /// [`kafka::KAFKA_GROUPS_LEVEL`].
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        annotation: Option<Annotation>,
-        /// The transaction that this commit belongs to. Its marker commits or aborts the offset.
-        /// Requires [`transactions::TRANSACTIONS_LEVEL`].
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        transaction: Option<InTransaction>,
-    },
+    Commit(CommitOffset),
     /// Returns the full state of one group.
     Describe {
         group: GroupId,
@@ -196,7 +206,7 @@ impl GroupRequest {
     /// All other requests are safe to repeat.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Commit { .. }
+            Self::Commit(_)
             | Self::Delete { .. }
             | Self::Leave { .. }
             | Self::Configure { .. }
@@ -206,7 +216,7 @@ impl GroupRequest {
             Self::Kafka { operation, .. } => {
                 matches!(operation, Operation::Leave(_) | Operation::DeleteOffsets(_))
             }
-            Self::Join { .. }
+            Self::Join(_)
             | Self::Describe { .. }
             | Self::List
             | Self::Work(_)
@@ -222,7 +232,8 @@ impl GroupRequest {
     /// Read-only requests do not count as use.
     fn used_group(&self) -> Option<&GroupId> {
         match self {
-            Self::Join { reader, .. } | Self::Commit { reader, .. } => reader.group(),
+            Self::Join(join) => join.reader.group(),
+            Self::Commit(commit) => commit.reader.group(),
             Self::Import { progress, .. } => progress.group_id.as_ref(),
             Self::Work(request) => Some(&request.group),
             Self::Redrive { .. } | Self::Purged { .. } => None,
@@ -244,31 +255,24 @@ impl GroupRequest {
 
     /// Marks the request as a retry.
     pub fn sent_again(&mut self) {
-        if let Self::Commit { again, .. } = self {
-            *again = true;
+        if let Self::Commit(commit) = self {
+            commit.again = true;
         }
     }
 }
 
-/// A coordinator's response.
+/// The envelope in which a coordinator's response travels. Callers use [`requests`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum GroupReply {
-    /// The response to `Join`.
+    /// The response to `Join`. See [`Joined`] for the fields.
     Joined {
-        /// Increases with each change of the group's membership.
         member_epoch: u64,
-        /// The partitions that the member may read, each with the offset of its last processed
-        /// record (−1 for none).
         partitions: Vec<(u32, i64)>,
-        /// The returned partitions whose committed offset was not set by this consumer.
         #[serde(default)]
         by_others: Vec<u32>,
-        /// The returned partitions that have a committed offset. That offset can be −1 if a
-        /// consumer started there but processed nothing.
         #[serde(default)]
         positioned: Vec<u32>,
-        /// The membership ends unless it is renewed within this many milliseconds.
         session_timeout_ms: u64,
     },
     /// The response to `Commit`. The offset is durable on all in-sync replicas.
@@ -279,13 +283,7 @@ pub enum GroupReply {
     /// The response to `Describe`.
     Described(GroupDescription),
     /// The response to `List`.
-    Listed {
-        /// The names of all groups.
-        groups: Vec<GroupId>,
-        /// The groups that have members.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        active: Vec<(GroupId, Summary)>,
-    },
+    Listed(Listed),
     /// The response to `Kafka`.
     Kafka { outcome: Outcome },
     /// The response to `Redrive`, and to an `Import` that has too many redrive marks.
@@ -300,12 +298,7 @@ pub enum GroupReply {
     /// The response to `Work`.
     Worked(Worked),
     /// The response to [`JobOperation::List`].
-    Jobs {
-        /// One page of jobs.
-        jobs: Vec<JobReport>,
-        /// Whether more pages follow.
-        more: bool,
-    },
+    Jobs(JobPage),
     /// The response to [`JobOperation::Retry`].
     Retried {
         /// How many of the selected jobs were waiting for a retry.
@@ -313,6 +306,79 @@ pub enum GroupReply {
     },
     /// The response to `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
     Done,
+}
+
+/// The partitions that a reader may read, with their committed offsets. All lists are sorted by
+/// partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// Increases with each change of the group's membership.
+    pub member_epoch: u64,
+    /// The partitions that the member may read, each with the offset of its last processed
+    /// record (−1 for none).
+    pub partitions: Vec<(u32, i64)>,
+    /// The returned partitions whose committed offset was not set by this consumer.
+    pub by_others: Vec<u32>,
+    /// The returned partitions that have a committed offset. That offset can be −1 if a
+    /// consumer started there but processed nothing.
+    pub positioned: Vec<u32>,
+    /// The membership ends unless it is renewed within this many milliseconds.
+    pub session_timeout_ms: u64,
+}
+
+impl Joined {
+    /// Returns whether the reader has partitions in which it has never committed.
+    pub fn lacks_offsets(&self) -> bool {
+        self.positioned.len() < self.partitions.len()
+    }
+
+    /// Fills in the partitions that have no committed offset with the offsets from `earlier`, which
+    /// lists the same partitions.
+    pub fn inherit_offsets(&mut self, earlier: &Self) {
+        let pairs = self.partitions.iter_mut().zip(&earlier.partitions);
+        for ((partition, committed), (_, earlier_offset)) in pairs {
+            if let Err(index) = self.positioned.binary_search(partition)
+                && earlier.positioned.binary_search(partition).is_ok()
+            {
+                *committed = *earlier_offset;
+                self.positioned.insert(index, *partition);
+                if earlier.by_others.binary_search(partition).is_ok() {
+                    self.by_others.push(*partition);
+                }
+            }
+        }
+        self.by_others.sort_unstable();
+    }
+}
+
+impl From<Joined> for GroupReply {
+    fn from(joined: Joined) -> Self {
+        Self::Joined {
+            member_epoch: joined.member_epoch,
+            partitions: joined.partitions,
+            by_others: joined.by_others,
+            positioned: joined.positioned,
+            session_timeout_ms: joined.session_timeout_ms,
+        }
+    }
+}
+
+/// A list of groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listed {
+    /// The names of all groups.
+    pub groups: Vec<GroupId>,
+    /// The groups that have members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub active: Vec<(GroupId, Summary)>,
+}
+
+/// One page of a work queue's open jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobPage {
+    pub jobs: Vec<JobReport>,
+    /// Whether more pages follow.
+    pub more: bool,
 }
 
 /// The full state of one group.
@@ -331,7 +397,7 @@ pub struct GroupDescription {
     /// The extra data that Kafka clients stored with their offsets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub annotations: Vec<(TopicId, u32, Annotation)>,
-    /// `None` if the group has no members, or if the coordinator runs release 0.2.0.
+    /// `None` if the group has no members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
     /// Partitions in which an incomplete transaction has committed an offset.
@@ -451,5 +517,33 @@ impl Reader {
             Self::Group(group) => Some(group),
             Self::Consumer(_) | Self::Anonymous => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn joined(offsets: [Option<i64>; 3], by_others: &[u32]) -> Joined {
+        Joined {
+            member_epoch: 0,
+            partitions: (0..)
+                .zip(offsets.map(|offset| offset.unwrap_or(-1)))
+                .collect(),
+            by_others: by_others.to_vec(),
+            positioned: (0..)
+                .zip(offsets)
+                .filter_map(|(partition, offset)| offset.map(|_| partition))
+                .collect(),
+            session_timeout_ms: 0,
+        }
+    }
+
+    #[test]
+    fn earlier_offsets_apply_only_where_the_reader_has_not_committed() {
+        let mut own = joined([None, Some(-1), None], &[]);
+        own.inherit_offsets(&joined([Some(4), Some(9), None], &[0, 1]));
+        assert_eq!(own, joined([Some(4), Some(-1), None], &[0]));
+        assert!(own.lacks_offsets() && !joined([Some(-1); 3], &[]).lacks_offsets());
     }
 }

@@ -15,7 +15,7 @@ use crate::store::{EventLog, Form, Store, StoreError};
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
@@ -364,11 +364,11 @@ impl Broker {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
-    pub async fn group(
+    pub async fn group<R>(
         &self,
-        request: GroupRequest,
+        request: requests::Request<R>,
         until: Instant,
-    ) -> Result<GroupReply, GroupError> {
+    ) -> Result<R, GroupError> {
         let asked = tokio::time::timeout_at(until, self.inner.groups.ask(request, until)).await;
         asked.unwrap_or(Err(GroupError::Unavailable))
     }

@@ -14,7 +14,8 @@ use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
+use pubsub_core::group::requests::Request;
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Listed, Reader};
 use pubsub_core::ids::{BrokerId, LeaderEpoch};
 use pubsub_core::wire::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,15 +59,27 @@ impl GroupsHandle {
     /// Sends a request to its coordinator, on this or another broker. Stops retrying shortly before
     /// `until`, so that a caller with that deadline can distinguish a coordinator that was not
     /// found from one that did not respond.
-    pub(crate) async fn ask(&self, request: GroupRequest, until: Instant) -> Answer {
-        if is_list(&request) {
-            return self.list(&request).await;
-        }
-        let partition = partition_of(&reader_of(&request));
-        self.ask_partition(partition, request, until).await
+    pub(crate) async fn ask<R>(
+        &self,
+        request: Request<R>,
+        until: Instant,
+    ) -> Result<R, GroupError> {
+        let Request { envelope, decoder } = request;
+        let response = if is_list(&envelope) {
+            self.list(&envelope).await
+        } else {
+            let partition = partition_of(&reader_of(&envelope));
+            self.ask_partition(partition, envelope, until).await
+        };
+        decoder.decode(response)
     }
 
     /// Handles a request with a coordinator on this broker, without forwarding.
+    pub(crate) async fn ask_locally<R>(&self, request: Request<R>) -> Result<R, GroupError> {
+        request.decoder.decode(self.here(request.envelope).await)
+    }
+
+    /// Like [`Self::ask_locally`], for a request from another broker, which decodes the reply.
     pub(crate) async fn here(&self, request: GroupRequest) -> Answer {
         if is_list(&request) {
             return self.list_here(&request).await;
@@ -196,17 +209,19 @@ async fn listed(
     request: &GroupRequest,
     lists: impl Iterator<Item = impl Future<Output = Answer>>,
 ) -> Answer {
-    let (mut names, mut all_active, mut transactions) =
-        (BTreeSet::new(), Vec::new(), BTreeMap::new());
     let lists = match request {
         // Wait for all coordinators, so that an error from one does not cancel the purge notices to
         // the others.
         GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
         _ => try_join_all(lists).await,
     };
+
+    let mut names = BTreeSet::new();
+    let mut all_active = Vec::new();
+    let mut transactions = BTreeMap::new();
     for list in lists? {
         match list {
-            GroupReply::Listed { groups, active } => {
+            GroupReply::Listed(Listed { groups, active }) => {
                 names.extend(groups);
                 all_active.extend(active);
             }
@@ -214,14 +229,15 @@ async fn listed(
             _ => {}
         }
     }
+
     Ok(match request {
         GroupRequest::ListTransactions => GroupReply::Transactions {
             all: transactions.into_iter().collect(),
         },
-        _ => GroupReply::Listed {
+        _ => GroupReply::Listed(Listed {
             groups: names.into_iter().collect(),
             active: all_active,
-        },
+        }),
     })
 }
 
@@ -243,7 +259,8 @@ fn refuse(reply: oneshot::Sender<Answer>) {
 
 fn reader_of(request: &GroupRequest) -> Reader {
     match request {
-        GroupRequest::Join { reader, .. } | GroupRequest::Commit { reader, .. } => reader.clone(),
+        GroupRequest::Join(join) => join.reader.clone(),
+        GroupRequest::Commit(commit) => commit.reader.clone(),
         GroupRequest::Leave { group, .. }
         | GroupRequest::Describe { group, .. }
         | GroupRequest::Kafka { group, .. }

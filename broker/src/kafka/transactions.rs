@@ -73,6 +73,7 @@ impl Conversation {
         } = InitProducerId::read(request, v)?;
         let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
+
         Ok(deferred(async move {
             let producer = match id {
                 Some(id) => {
@@ -80,6 +81,7 @@ impl Conversation {
                         .init_producer(&cx, &id, timeout_ms, current, forward)
                         .await
                 }
+                // A producer that is only idempotent needs no coordinator.
                 None => Ok(ProducerEpoch {
                     id: random_producer_id(),
                     epoch: 0,
@@ -87,7 +89,7 @@ impl Conversation {
             };
             InitProducerId::respond(
                 &mut to,
-                producer.map_err(|why| code(&why, Api::InitProducerId, v)),
+                producer.map_err(|refused| code(&refused, Api::InitProducerId, v)),
             );
             to
         }))
@@ -95,18 +97,21 @@ impl Conversation {
 
     fn add_partitions(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         const API: Api = Api::AddPartitionsToTxn;
-        let ((sender, places), (service, cx)) =
-            (transactions::add_partitions(request)?, self.caller());
+        let (sender, places) = transactions::add_partitions(request)?;
+        let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
+
         Ok(deferred(async move {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, ())| (name, partition))
                 .collect();
+
             let codes = match service
                 .add_partitions(&cx, transactor(&sender, API, v, forward), &all)
                 .await
             {
                 Ok(results) if results.iter().all(Result::is_ok) => vec![Code::None; all.len()],
+                // One rejected partition fails the whole request, so the others were not added.
                 Ok(results) => {
                     let errors = results
                         .iter()
@@ -126,15 +131,19 @@ impl Conversation {
 
     fn add_offsets(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         const API: Api = Api::AddOffsetsToTxn;
-        let ((sender, group), (service, cx)) = (transactions::add_offsets(request)?, self.caller());
+        let (sender, group) = transactions::add_offsets(request)?;
+        let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
+
         Ok(deferred(async move {
             let added = service
                 .add_group(&cx, transactor(&sender, API, v, forward), &group)
                 .await;
             transactions::offsets_added(
                 &mut to,
-                added.err().map_or(Code::None, |why| code(&why, API, v)),
+                added
+                    .err()
+                    .map_or(Code::None, |refused| code(&refused, API, v)),
             );
             to
         }))
@@ -142,16 +151,21 @@ impl Conversation {
 
     fn commit_in_transaction(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         const API: Api = Api::TxnOffsetCommit;
-        let (sender, whose, places) = transactions::commit_offsets(request, v)?;
-        let ((service, cx), member) = (self.caller(), member(&whose));
+        let (sender, committer, places) = transactions::commit_offsets(request, v)?;
+        let member = member(&committer);
+        let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
+
         Ok(deferred(async move {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
             let outcome = |result: Result<(), Refused>| {
-                result.err().map_or(Code::None, |why| code(&why, API, v))
+                result
+                    .err()
+                    .map_or(Code::None, |refused| code(&refused, API, v))
             };
+
             let codes = match service
                 .commit_in_transaction(&cx, transactor(&sender, API, v, forward), &member, &all)
                 .await
@@ -165,13 +179,19 @@ impl Conversation {
     }
 
     fn end_transaction(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let ((sender, commits), (service, cx)) = (transactions::end(request)?, self.caller());
+        let (sender, commits) = transactions::end(request)?;
+        let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
+
         Ok(deferred(async move {
             let next = service
                 .end_transaction(&cx, transactor(&sender, Api::EndTxn, v, forward), commits)
                 .await;
-            transactions::ended(&mut to, v, next.map_err(|why| code(&why, Api::EndTxn, v)));
+            transactions::ended(
+                &mut to,
+                v,
+                next.map_err(|refused| code(&refused, Api::EndTxn, v)),
+            );
             to
         }))
     }

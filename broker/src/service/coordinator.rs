@@ -6,10 +6,10 @@ use crate::service::error::{
     ServiceError, ServiceResult, consumer_required, group as group_error, unavailable,
 };
 use crate::service::topics::Topic;
-use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Held, Reader};
+use pubsub_core::group::requests::{self, Request};
+use pubsub_core::group::{GroupDescription, GroupError, GroupRequest, Held, JoinTopic, Reader};
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{INSTANCE_BYTES_MAX, PUBLISH_TIMEOUT_MS_DEFAULT};
-use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -48,28 +48,22 @@ impl Identity {
         standby: bool,
         anew: bool,
         held: Option<Held>,
-    ) -> GroupRequest {
-        let (reader, consumer, instance) = (
-            self.reader.clone(),
-            self.consumer.clone(),
-            self.instance.clone(),
-        );
+    ) -> JoinTopic {
         let held = held.or(self.member_epoch.map(|member_epoch| Held {
             member_epoch,
             owned: None,
         }));
-        let (topic, partitions, session_ms, profile) = (topic.id, topic.partitions(), None, None);
-        GroupRequest::Join {
-            reader,
-            consumer,
-            topic,
-            partitions,
+        JoinTopic {
+            reader: self.reader.clone(),
+            consumer: self.consumer.clone(),
+            topic: topic.id,
+            partitions: topic.partitions(),
             standby,
             held,
             anew,
-            instance,
-            session_ms,
-            profile,
+            instance: self.instance.clone(),
+            session_ms: None,
+            profile: None,
         }
     }
 }
@@ -94,25 +88,18 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
     ))
 }
 
-/// Returns the error for a coordinator response of the wrong kind.
-pub(crate) fn unexpected_reply() -> ServiceError {
-    ServiceError::new(
-        ErrorCode::Internal,
-        "the group's coordinator returned an unexpected response",
-    )
-}
-
 impl Service {
     /// Sends a request to a coordinator, and retries until `until` while there is none.
     ///
     /// # Errors
     /// The coordinator's error. It is marked as ambiguous if an earlier attempt had an unknown
     /// outcome.
-    pub(super) async fn group(
+    pub(super) async fn group<R>(
         &self,
-        mut request: GroupRequest,
+        request: impl Into<Request<R>>,
         until: Instant,
-    ) -> ServiceResult<GroupReply> {
+    ) -> ServiceResult<R> {
+        let mut request: Request<R> = request.into();
         let mut perhaps_done = false;
         loop {
             if self.has_lost_coordinators() {
@@ -132,7 +119,7 @@ impl Service {
             let error = match asked {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => error,
-                None if !request.is_write() => {
+                None if !request.envelope.is_write() => {
                     return Err(unavailable(
                         "the group's coordinator did not respond in time",
                     ));
@@ -140,15 +127,16 @@ impl Service {
                 None => GroupError::Unknown,
             };
             perhaps_done |= error == GroupError::Unknown;
+
             // A commit that may have been applied can be retried. Mark it as a retry, because the
             // consumer may have committed a later offset in the meantime.
-            request.sent_again();
+            request.envelope.sent_again();
             let again = matches!(
-                (&error, &request),
+                (&error, &request.envelope),
                 (GroupError::Unavailable, _)
                     | (
                         GroupError::Unknown,
-                        GroupRequest::Commit { .. } | GroupRequest::Reset { .. }
+                        GroupRequest::Commit(_) | GroupRequest::Reset { .. }
                     )
             );
             let pause = Duration::from_millis(100);
@@ -179,43 +167,29 @@ pub(super) fn coordinator_deadline() -> Instant {
 impl Service {
     /// Asks a group's coordinator for its state.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
-        match self
-            .group(
-                GroupRequest::Describe {
-                    group: group.clone(),
-                    details: false,
-                },
-                coordinator_deadline(),
-            )
-            .await?
-        {
-            GroupReply::Described(description) => Ok(description),
-            _ => Err(unexpected_reply()),
-        }
+        let request = requests::describe(group.clone(), false);
+        self.group(request, coordinator_deadline()).await
     }
 
     /// Makes an authorized change to a group, and writes its audit line even if the client
     /// disconnects.
-    pub(super) async fn change_group(
+    pub(super) async fn change_group<R: Send + 'static>(
         &self,
         cx: &Context,
         action: &'static str,
         group: &GroupId,
-        request: GroupRequest,
-    ) -> ServiceResult<()> {
-        let (service, cx, group) = (self.clone(), cx.clone(), group.clone());
+        request: Request<R>,
+    ) -> ServiceResult<R> {
+        let service = self.clone();
+        let cx = cx.clone();
+        let group = group.clone();
+
         let task = tokio::spawn(async move {
             let reply = service.group(request, coordinator_deadline()).await;
             cx.audit(action, group.as_str(), reply.as_ref().err());
             reply
         });
-        match task
-            .await
-            .map_err(|_| group_error(&GroupError::Unknown))??
-        {
-            GroupReply::Done => Ok(()),
-            _ => Err(unexpected_reply()),
-        }
+        task.await.map_err(|_| group_error(&GroupError::Unknown))?
     }
 }
 

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Returns `missing` for any other name.
-pub(crate) async fn expected(
+pub(crate) async fn create_if_expected(
     service: &Service,
     name: &str,
     missing: ServiceError,
@@ -39,7 +39,7 @@ pub(crate) async fn expected(
         return Err(missing);
     };
     match service.topic(&SYSTEM, of).await {
-        Ok(of) => letters(service, &of, None).await,
+        Ok(source) => dead_letter_topic(service, &source, None).await,
         Err(_) => Err(missing),
     }
 }
@@ -49,7 +49,7 @@ pub(crate) async fn expected(
 ///
 /// # Errors
 /// Fails if the default name would be too long and the group has not configured another topic.
-pub(crate) async fn require_place(
+pub(crate) async fn require_destination(
     service: &Service,
     topic: &Topic,
     group: &GroupId,
@@ -59,6 +59,7 @@ pub(crate) async fn require_place(
     if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
         return Ok(());
     }
+
     let working_on = match service.describe_group(group).await {
         Ok(description) => description.working_on,
         Err(error) if error.code() == ErrorCode::GroupNotFound => vec![],
@@ -70,6 +71,7 @@ pub(crate) async fn require_place(
     {
         return Ok(());
     }
+
     let msg = format!(
         "the topic name is too long to add the dead-letter suffix {DEAD_LETTERS}: set dead_letter_topic with PATCH /groups/{group}"
     );
@@ -77,18 +79,21 @@ pub(crate) async fn require_place(
 }
 
 /// Returns the dead-letter topic, and creates it if necessary.
-pub(crate) async fn letters(
+pub(crate) async fn dead_letter_topic(
     service: &Service,
-    of: &Topic,
+    source: &Topic,
     named: Option<&TopicName>,
 ) -> ServiceResult<Topic> {
-    let name = named.map_or_else(|| format!("{}{DEAD_LETTERS}", of.name), ToString::to_string);
+    let name = named.map_or_else(
+        || format!("{}{DEAD_LETTERS}", source.name),
+        ToString::to_string,
+    );
     match service.topic(&SYSTEM, &name).await {
         Err(error) if error.code() == ErrorCode::TopicNotFound => {
-            let config = &of.entry.config;
+            let config = &source.entry.config;
             let request = CreateTopicRequest {
                 name: name.clone(),
-                partitions: Some(of.partitions()),
+                partitions: Some(source.partitions()),
                 replication_factor: Some(config.replication_factor),
                 max_record_bytes: config
                     .max_record_bytes
@@ -132,20 +137,10 @@ pub(crate) fn authorize(
 ) -> ServiceResult<()> {
     let default = format!("{topic}{DEAD_LETTERS}");
     let to = named.map_or(default.as_str(), TopicName::as_str);
-    let is_compacted = || {
-        Some(
-            service
-                .broker
-                .image()?
-                .topic_by_name(&TopicName::try_from(to).ok()?)?
-                .1
-                .config
-                .compact,
-        )
-    };
-    if !service.access().requires_token() || (to == default && is_compacted() != Some(true)) {
+    if !service.access().requires_token() || (to == default && !is_compacted(service, to)) {
         return Ok(());
     }
+
     let reason = match principal {
         Some(subject) => {
             let cx = Context::new(
@@ -169,11 +164,24 @@ pub(crate) fn authorize(
         }
         None => return Ok(()),
     };
+
     let detail = format!(
         "dead letters cannot be written to topic {to}: {reason}; set the group's dead_letter_topic, using a \
          token that is allowed to publish to the topic you choose"
     );
     Err(ServiceError::new(ErrorCode::Forbidden, detail))
+}
+
+fn is_compacted(service: &Service, name: &str) -> bool {
+    let Some(image) = service.broker.image() else {
+        return false;
+    };
+    let Ok(name) = TopicName::try_from(name) else {
+        return false;
+    };
+    image
+        .topic_by_name(&name)
+        .is_some_and(|(_, entry)| entry.config.compact)
 }
 
 /// Returns a queue's settings and counts, and why its dead letters are blocked; `None` if its topic
@@ -184,11 +192,10 @@ pub(super) fn work_status(
     group: &GroupId,
     working_on: &WorkingOn,
 ) -> Option<WorkStatus> {
-    let (topic, settings) = (
-        &image.topics.get(&working_on.topic)?.name,
-        &working_on.settings,
-    );
+    let topic = &image.topics.get(&working_on.topic)?.name;
+    let settings = &working_on.settings;
     let mut status = WorkStatus::new(topic.to_string(), working_on);
+
     let allowed = authorize(
         service,
         topic,
@@ -213,6 +220,7 @@ fn over_quota(service: &Service, image: &Image, working_on: &WorkingOn) -> Optio
         None if source.name.as_str().ends_with(DEAD_LETTERS) => return None,
         None => TopicName::try_from(format!("{}{DEAD_LETTERS}", source.name)).ok()?,
     };
+
     if let Some(exceeded) = service.dead_letter_limit(to.as_str()) {
         return Some(format!(
             "dead letters cannot be written: {exceeded}, and stores twice that or more"

@@ -5,13 +5,11 @@ pub(crate) mod reset;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{
-    Identity, coordinator_deadline, instance, reader, unexpected_reply,
-};
+use crate::service::coordinator::{Identity, coordinator_deadline, instance, reader};
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
+use pubsub_core::group::{CommitOffset, GroupError, Held, Joined, Reader, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::wire::admin::{
@@ -48,18 +46,16 @@ pub(crate) async fn subscribe(
         member_epoch: None,
     };
     let join = who.join(&topic, request.standby, anew, held);
-    let GroupReply::Joined {
+    let Joined {
         member_epoch,
         partitions,
         positioned,
         session_timeout_ms,
         ..
     } = cx
-        .with_own_offsets(join, |join| service.group(join, coordinator_deadline()))
-        .await?
-    else {
-        return Err(unexpected_reply());
-    };
+        .join_with_own_offsets(join, |join| service.group(join, coordinator_deadline()))
+        .await?;
+
     let image = service.image().await?;
     let leaders = image.topics.get(&topic.id).unwrap_or(&topic.entry);
     let partitions: Vec<_> = partitions
@@ -68,8 +64,7 @@ pub(crate) async fn subscribe(
             partition,
             start_offset: request.from_offset.unwrap_or_else(|| behind(committed)),
             committed,
-            // A coordinator of the previous release does not report `positioned`.
-            has_position: committed >= 0 || positioned.contains(&partition),
+            has_position: positioned.contains(&partition),
             leader: usize::try_from(partition)
                 .ok()
                 .and_then(|no| leaders.partitions.get(no)?.leader),
@@ -105,15 +100,14 @@ pub(crate) async fn unsubscribe(
 ) -> ServiceResult<Unsubscribed> {
     cx.may_consume(&request.topic, Some(&request.group_id))?;
     let topic = service.topic(cx, &request.topic).await?;
-    let leave = GroupRequest::Leave {
-        group: request.group_id.clone(),
-        consumer: request.consumer_id,
-        topic: Some(topic.id),
-        member_epoch: request.member_epoch,
-    };
-    let GroupReply::Done = service.group(leave, coordinator_deadline()).await? else {
-        return Err(unexpected_reply());
-    };
+    let leave = requests::leave(
+        request.group_id.clone(),
+        request.consumer_id,
+        Some(topic.id),
+        request.member_epoch,
+    );
+    service.group(leave, coordinator_deadline()).await?;
+
     let topic = topic.name.to_string();
     Ok(Unsubscribed {
         topic,
@@ -149,7 +143,7 @@ pub(crate) async fn commit(
         (None, Some(consumer)) => Reader::Consumer(consumer.clone()),
         (None, None) => Reader::Anonymous,
     };
-    let commit = GroupRequest::Commit {
+    let commit = CommitOffset {
         reader,
         consumer: request.consumer_id,
         topic: topic.id,
@@ -161,20 +155,15 @@ pub(crate) async fn commit(
         annotation: None,
         transaction: None,
     };
-    let GroupReply::Committed { offset: committed } = cx
-        .with_own_offsets(commit, |commit| {
-            service.group(commit, coordinator_deadline())
-        })
-        .await?
-    else {
-        return Err(unexpected_reply());
-    };
-    let (topic, next_offset) = (topic.name.to_string(), behind(committed));
+    let committed = service
+        .group(cx.own_commit(commit)?, coordinator_deadline())
+        .await?;
+
     Ok(Committed {
-        topic,
+        topic: topic.name.to_string(),
         partition,
         committed,
-        next_offset,
+        next_offset: behind(committed),
         replica_id: service.id,
     })
 }
@@ -252,12 +241,11 @@ pub(crate) fn group_id(text: String) -> ServiceResult<GroupId> {
 
 /// Lists the groups that the caller may describe.
 pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<GroupList> {
-    let GroupReply::Listed { mut groups, .. } = service
-        .group(GroupRequest::List, coordinator_deadline())
-        .await?
-    else {
-        return Err(unexpected_reply());
-    };
+    let listed = service
+        .group(requests::list(), coordinator_deadline())
+        .await?;
+
+    let mut groups = listed.groups;
     groups.retain(|group| cx.lists_group(group.as_str()));
     groups.sort_unstable();
     groups.dedup();
@@ -367,14 +355,7 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
             Err(error) => return Err(error),
         }
         service
-            .change_group(
-                cx,
-                "group.delete",
-                group,
-                GroupRequest::Delete {
-                    group: group.clone(),
-                },
-            )
+            .change_group(cx, "group.delete", group, requests::delete(group.clone()))
             .await
     };
     cx.audit_if_forbidden("group.delete", group.as_str(), deletion)

@@ -19,11 +19,10 @@ use pubsub_core::group::classic::{
 };
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{
-    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome,
-    Subscriptions,
+    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Subscriptions,
 };
 use pubsub_core::group::transactions::InTransaction;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
+use pubsub_core::group::{GroupError, Reader, requests};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
 use pubsub_core::wire::error::ErrorCode;
 
@@ -124,7 +123,7 @@ impl Service {
         Ok(id.ok().and_then(|group| self.coordinator_of(group)))
     }
 
-    /// Returns whether coordinators understand [`Operation`]s, profiles and annotations.
+    /// Returns whether coordinators understand Kafka's operations, profiles and annotations.
     pub(crate) fn has_kafka_groups(&self) -> bool {
         self.reaches(KAFKA_GROUPS_LEVEL)
     }
@@ -136,32 +135,24 @@ impl Service {
             .await
     }
 
-    /// Sends an operation that needs the permission to use the group.
-    async fn coordinate(
+    /// Checks the permission to use a group, and sends the request that `request` builds for it.
+    async fn coordinate<R>(
         &self,
         cx: &Context,
         group: &str,
-        operation: Operation,
-    ) -> Result<Outcome, Refused> {
-        Ok(self
-            .send_operation(authorized_group(cx, group)?, operation)
-            .await?)
+        request: impl FnOnce(GroupId) -> requests::Request<R>,
+    ) -> Result<R, Refused> {
+        let request = request(authorized_group(cx, group)?);
+        Ok(self.send_operation(request).await?)
     }
 
     /// Sends an operation to the coordinator. During an upgrade this fails as if the coordinator
     /// were unavailable, so that clients retry until the upgrade is over.
-    async fn send_operation(
-        &self,
-        group: GroupId,
-        operation: Operation,
-    ) -> Result<Outcome, GroupError> {
+    async fn send_operation<R>(&self, request: requests::Request<R>) -> Result<R, GroupError> {
         if !self.await_kafka_groups().await {
             return Err(GroupError::Unavailable);
         }
-        match ask(&self.broker, GroupRequest::Kafka { group, operation }).await? {
-            GroupReply::Kafka { outcome } => Ok(outcome),
-            _ => Err(GroupError::Unavailable),
-        }
+        ask(&self.broker, request).await
     }
 
     /// Returns a topic that a member subscribes to, if it exists.
@@ -239,10 +230,9 @@ impl Service {
         let missing = match self.members.assignment(id.clone(), generation).await {
             Ok(assignment) => may_keep(cx, &assignment).map(|()| assignment.missing)?,
             Err(MemberError::Unknown) if self.has_kafka_groups() => {
-                let outcome = self
-                    .coordinate(cx, &member.group, Operation::Heartbeat(id.1, generation))
-                    .await;
-                return outcome.map(drop).map_err(Refused::rejoin_if_assigned_to);
+                let heartbeat = |group| requests::heartbeat(group, id.1, generation);
+                let outcome = self.coordinate(cx, &member.group, heartbeat).await;
+                return outcome.map_err(Refused::rejoin_if_assigned_to);
             }
             Err(_) => Vec::new(),
         };
@@ -271,15 +261,17 @@ impl Service {
             let is_known_here =
                 self.members.assignment(id.clone(), 0).await != Err(MemberError::Unknown);
             match self
-                .coordinate(cx, &member.group, Operation::Leave(id.1.clone()))
+                .coordinate(cx, &member.group, |group| {
+                    requests::remove_member(group, id.1.clone())
+                })
                 .await
             {
                 // If none of a member's topics exist, only this broker knows the member, so
                 // `UnknownMember` from the coordinator is not an error.
-                Ok(_)
+                Ok(())
                 | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
                     if is_known_here => {}
-                outcome => return outcome.map(drop),
+                outcome => return outcome,
             }
         }
         self.members.request(Request::Leave { member: id }).await?;
@@ -308,7 +300,10 @@ impl Service {
         forward: bool,
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
         let group = authorized_group(cx, &member.group)?;
-        let (mut results, mut allowed, mut annotations) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut results = Vec::new();
+        let mut allowed = Vec::new();
+        let mut annotations = Vec::new();
         let is_annotated = self.has_kafka_groups();
         for (name, partition, next, annotation) in offsets {
             let at = self
@@ -326,14 +321,11 @@ impl Service {
                 }
             });
         }
-        let (consumer, generation) = (
-            ConsumerId::try_from(member.name.as_str()).ok(),
-            member.generation,
-        );
+
         let commit = Request::Commit {
             group,
-            consumer,
-            generation,
+            consumer: ConsumerId::try_from(member.name.as_str()).ok(),
+            generation: member.generation,
             offsets: allowed,
             annotations,
             transaction,
@@ -342,6 +334,8 @@ impl Service {
             Ok(Reply::Committed(committed)) => committed,
             _ => vec![Err(GroupError::Unknown); results.len()],
         };
+
+        // Only the offsets that passed the checks above were sent.
         for (result, committed) in results
             .iter_mut()
             .filter(|result| result.is_ok())

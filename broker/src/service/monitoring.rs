@@ -8,7 +8,7 @@ use crate::service::error::ServiceResult;
 use pubsub_core::control::Status;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::obstacle;
-use pubsub_core::group::{GroupReply, GroupRequest};
+use pubsub_core::group::{Listed, requests};
 use pubsub_core::health::assessment::Assessment;
 use pubsub_core::ids::{BrokerId, GroupId, TopicName, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
@@ -218,9 +218,7 @@ impl Monitor<'_> {
                 .unwrap_or_default()
                 .as_secs_f64(),
         );
-        let Ok(GroupReply::Listed { groups, .. }) =
-            self.0.broker.group(GroupRequest::List, until).await
-        else {
+        let Ok(Listed { groups, .. }) = self.0.broker.group(requests::list(), until).await else {
             return leases;
         };
         let Some(image) = self.0.broker.image() else {
@@ -230,14 +228,11 @@ impl Monitor<'_> {
             .into_iter()
             .take(GROUPS_SHOWN_MAX)
             .map(async |group: GroupId| {
-                let request = GroupRequest::Describe {
-                    group: group.clone(),
-                    details: false,
-                };
+                let request = requests::describe(group.clone(), false);
                 (group, self.0.broker.group(request, until).await)
             });
         for (group, outcome) in futures::future::join_all(queries).await {
-            let Ok(GroupReply::Described(description)) = outcome else {
+            let Ok(description) = outcome else {
                 continue;
             };
             for member in &description.members {

@@ -3,14 +3,14 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{Identity, unexpected_reply};
+use crate::service::coordinator::Identity;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
 use crate::service::fetch::rotation::Filled;
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
 use crate::service::groups::behind;
 use crate::service::topics::Topic;
 use futures::TryFutureExt;
-use pubsub_core::group::{GroupError, GroupReply, Reader};
+use pubsub_core::group::{GroupError, Reader};
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::wire::error::ErrorCode;
@@ -194,7 +194,7 @@ impl Poll<'_> {
                     .group(join, until)
                     .map_err(|error| group_error(&error))
             };
-            match self.reading.cx.with_own_offsets(join, ask).await {
+            match self.reading.cx.join_with_own_offsets(join, ask).await {
                 Err(error)
                     if matches!(
                         error.code(),
@@ -209,13 +209,12 @@ impl Poll<'_> {
             Some(
                 self.reading
                     .cx
-                    .with_own_offsets(join, |join| self.service.group(join, retry_until))
+                    .join_with_own_offsets(join, |join| self.service.group(join, retry_until))
                     .await?,
             )
         };
         let partitions = match reply {
-            Some(GroupReply::Joined { partitions, .. }) => partitions,
-            Some(_) => return Err(unexpected_reply()),
+            Some(joined) => joined.partitions,
             None => (0..self.topic.partitions())
                 .map(|partition| (partition, -1))
                 .collect(),

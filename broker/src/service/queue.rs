@@ -6,14 +6,14 @@ pub(crate) mod settings;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::unexpected_reply;
-use crate::service::dead_letters::{expected, require_place};
+use crate::service::dead_letters::{create_if_expected, require_destination};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::memory::Lease;
 use crate::service::topics::Topic;
 pub(crate) use jobs::Job;
+use jobs::ReadJobs;
+use pubsub_core::group::requests;
 use pubsub_core::group::work::{Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked};
-use pubsub_core::group::{GroupReply, GroupRequest};
 use pubsub_core::ids::{ConsumerId, GroupId, TopicName};
 use pubsub_core::limits::{
     POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX,
@@ -22,6 +22,7 @@ use pubsub_core::limits::{
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::work::{AckRequest, Acked, TakeRequest};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -53,6 +54,7 @@ pub(crate) async fn take(
     request: TakeRequest,
 ) -> ServiceResult<Delivery> {
     cx.may_consume(&request.topic, Some(&request.group_id))?;
+
     let TakeRequest {
         done,
         retry,
@@ -63,27 +65,30 @@ pub(crate) async fn take(
         delay_ms,
         ..
     } = request;
-    let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
+    let verdicts = parse_verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
     let records_max = within(
         "max_records",
         request.max_records.map(u64::from),
-        (1, POLL_RECORDS_MAX.into()),
+        1..=POLL_RECORDS_MAX.into(),
     )?;
-    let timeout_ms = within("timeout_ms", request.timeout_ms, (0, POLL_TIMEOUT_MS_MAX))?;
+    let timeout_ms = within("timeout_ms", request.timeout_ms, 0..=POLL_TIMEOUT_MS_MAX)?;
+
     let topic = match service.user_topic(cx, &request.topic).await {
         Err(error) if error.code() == ErrorCode::TopicNotFound => {
-            expected(service, &request.topic, error).await?
+            create_if_expected(service, &request.topic, error).await?
         }
         found => found?,
     };
     service.allow_queues().await?;
-    require_place(service, &topic, &request.group_id).await?;
+    require_destination(service, &topic, &request.group_id).await?;
+
     let wait = Duration::from_millis(
         timeout_ms
             .unwrap_or(TIMEOUT_MS_DEFAULT)
             .min(POLL_WAIT_MS_MAX),
     );
     let deadline = Instant::now() + wait;
+
     // If the read rate quota is exceeded, apply the acknowledgements and return without jobs. If
     // the acknowledgements waited for the quota, their records would be redelivered.
     if verdicts.count() > 0
@@ -94,7 +99,7 @@ pub(crate) async fn take(
         let worked = service
             .work(&topic, &request.group_id, verdicts, None)
             .await
-            .map_err(unsure)?;
+            .map_err(mark_ambiguous)?;
         let worked = Worked {
             waiting_for: Some(WaitingFor::Unknown),
             ..worked
@@ -106,23 +111,25 @@ pub(crate) async fn take(
             lease: Lease::default(),
         });
     }
+
     service
         .admit_read(cx, std::slice::from_ref(&topic), deadline)
         .await?;
+
     let taking = Taking {
         service: service.clone(),
         topic,
         cx: cx.clone(),
         group: request.group_id,
         consumer: request.consumer_id,
-        records_max: records_max.map_or(1, |most| u32::try_from(most).unwrap_or(u32::MAX)),
+        records_max: records_max.map_or(1, |count| u32::try_from(count).unwrap_or(u32::MAX)),
         deadline,
     };
     // Run in a separate task that continues if the client disconnects, because jobs already
     // reserved for the client must be released.
-    let (answer, taken) = oneshot::channel();
-    tokio::spawn(taking.run(verdicts, answer));
-    taken.await.unwrap_or_else(|_| Err(unexpected_reply()))
+    let (respond, response) = oneshot::channel();
+    tokio::spawn(taking.run(verdicts, respond));
+    response.await.unwrap_or_else(|_| Err(no_result()))
 }
 
 /// Applies acknowledgements.
@@ -132,6 +139,7 @@ pub(crate) async fn ack(
     request: AckRequest,
 ) -> ServiceResult<Acked> {
     cx.may_consume(&request.topic, Some(&request.group_id))?;
+
     let AckRequest {
         done,
         retry,
@@ -142,24 +150,26 @@ pub(crate) async fn ack(
         delay_ms,
         ..
     } = request;
-    let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
+    let verdicts = parse_verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
     if verdicts.count() == 0 {
         let msg = "the request has no receipts: each record that you take comes with a receipt; put that \
             receipt in one of the fields done, retry, dead, renew or back";
         return Err(ServiceError::field("missing", &["body", "done"], msg));
     }
+
     let topic = service.user_topic(cx, &request.topic).await?;
     service.allow_queues().await?;
-    let said = verdicts.count();
+
+    let total = verdicts.count();
     let worked = service
         .work(&topic, &request.group_id, verdicts, None)
         .await
-        .map_err(unsure)?;
-    let acked = said - worked.refused.len();
+        .map_err(mark_ambiguous)?;
+
     if !worked.refused.is_empty() {
         let count = worked.refused.len();
         let detail = format!(
-            "{count} of {said} receipts have expired and are listed in the field named refused. All other \
+            "{count} of {total} receipts have expired and are listed in the field named refused. All other \
              receipts were applied. A receipt expires when its record is redelivered or dead-lettered, the \
              group is reset, or the topic is recreated"
         );
@@ -167,18 +177,26 @@ pub(crate) async fn ack(
         error.0.refused = worked.refused.iter().map(Receipt::to_string).collect();
         return Err(error);
     }
-    let (topic, group_id) = (topic.name.to_string(), request.group_id.to_string());
+
     Ok(Acked {
-        topic,
-        group_id,
-        acked,
+        topic: topic.name.to_string(),
+        group_id: request.group_id.to_string(),
+        acked: total,
         replica_id: service.id,
     })
 }
 
+/// Returns the error for a request that ended without a usable result from the coordinator.
+fn no_result() -> ServiceError {
+    ServiceError::new(
+        ErrorCode::Internal,
+        "the group's coordinator returned an unexpected response",
+    )
+}
+
 /// Marks a 503 as ambiguous. A coordinator that stopped responding may have applied the
 /// acknowledgements, so the only safe action is to send them again.
-fn unsure(error: ServiceError) -> ServiceError {
+fn mark_ambiguous(error: ServiceError) -> ServiceError {
     if error.0.status == 503 {
         error.perhaps_done()
     } else {
@@ -189,10 +207,10 @@ fn unsure(error: ServiceError) -> ServiceError {
 fn within(
     name: &str,
     number: Option<u64>,
-    (least, most): (u64, u64),
+    allowed: RangeInclusive<u64>,
 ) -> ServiceResult<Option<u64>> {
-    if number.is_some_and(|number| !(least..=most).contains(&number)) {
-        let msg = format!("use a number from {least} to {most}");
+    if number.is_some_and(|number| !allowed.contains(&number)) {
+        let msg = format!("use a number from {} to {}", allowed.start(), allowed.end());
         return Err(ServiceError::field("value_error", &["body", name], msg));
     }
     Ok(number)
@@ -200,7 +218,7 @@ fn within(
 
 /// Parses the receipts in `done`, `retry`, `dead`, `renew` and `back`, along with the reason and
 /// the delay.
-fn verdicts(
+fn parse_verdicts(
     all: [Vec<String>; 5],
     reason: Option<String>,
     delay_ms: Option<u64>,
@@ -215,7 +233,7 @@ fn verdicts(
         gone: vec![],
         reason: reason
             .map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned()),
-        delay_ms: within("delay_ms", delay_ms, (0, WORK_DELAY_MS_MAX))?,
+        delay_ms: within("delay_ms", delay_ms, 0..=WORK_DELAY_MS_MAX)?,
     })
 }
 
@@ -254,10 +272,7 @@ impl Service {
             take,
         };
         let until = Instant::now() + wait + COORDINATOR_WAIT;
-        match self.group(GroupRequest::Work(request), until).await? {
-            GroupReply::Worked(worked) => Ok(worked),
-            _ => Err(unexpected_reply()),
-        }
+        self.group(requests::work(request), until).await
     }
 }
 
@@ -273,112 +288,118 @@ struct Taking {
 }
 
 impl Taking {
-    async fn run(self, verdicts: Verdicts, answer: oneshot::Sender<ServiceResult<Delivery>>) {
-        let said = verdicts.count() > 0;
-        let (worked, given, lease) = match self.wait(verdicts, &answer).await {
-            Ok(found) => found,
-            // A client that has disconnected needs no response.
-            Err(error) => return drop(answer.send(Err(if said { unsure(error) } else { error }))),
+    async fn run(self, verdicts: Verdicts, respond: oneshot::Sender<ServiceResult<Delivery>>) {
+        let has_verdicts = verdicts.count() > 0;
+        let delivery = match self.wait(verdicts, &respond).await {
+            Ok(delivery) => delivery,
+            Err(error) => {
+                let error = if has_verdicts {
+                    mark_ambiguous(error)
+                } else {
+                    error
+                };
+                // A client that has disconnected needs no response.
+                let _ = respond.send(Err(error));
+                return;
+            }
         };
-        let receipts = worked
-            .taken
-            .iter()
-            .map(|(receipt, _)| *receipt)
-            .collect::<Vec<_>>();
+
+        let receipts = receipts_of(&delivery.worked);
         let consumer = self.consumer.as_ref().map(ConsumerId::as_str);
         tracing::debug!(group = %self.group, topic = %self.topic.name, consumer, ?receipts, "records were taken");
-        if answer
-            .send(Ok(Delivery {
-                topic: self.topic.name.clone(),
-                jobs: given,
-                worked,
-                lease,
-            }))
-            .is_err()
-        {
-            self.say(Verdicts {
-                back: receipts,
-                ..Verdicts::default()
-            })
-            .await;
+
+        // If the worker has disconnected, other workers should not have to wait for its timeout.
+        if respond.send(Ok(delivery)).is_err() {
+            self.release(receipts).await;
         }
     }
 
-    /// Polls the coordinator until jobs are available or the deadline passes. Returns the
-    /// coordinator's response and the jobs.
+    /// Polls the coordinator until jobs are available or the deadline passes.
     async fn wait(
         &self,
         mut verdicts: Verdicts,
-        answer: &oneshot::Sender<ServiceResult<Delivery>>,
-    ) -> ServiceResult<(Worked, Vec<Job>, Lease)> {
+        respond: &oneshot::Sender<ServiceResult<Delivery>>,
+    ) -> ServiceResult<Delivery> {
         let mut refused = Vec::new();
         loop {
-            let left = self.deadline.saturating_duration_since(Instant::now());
-            let longest = if self.cx.principal.identity().is_some() {
-                REAUTHORIZE_MS
-            } else {
-                WORK_WAIT_MS_MAX
-            };
-            let wait_ms = u64::try_from(left.as_millis())
-                .unwrap_or(u64::MAX)
-                .min(longest);
-            let take = Some(Take {
+            // Only the first request carries the verdicts.
+            let verdicts = std::mem::take(&mut verdicts);
+            let take = Take {
                 records_max: self.records_max,
-                wait_ms,
-            });
+                wait_ms: self.next_wait_ms(),
+            };
             let mut worked = self
                 .service
-                .work(
-                    &self.topic,
-                    &self.group,
-                    std::mem::take(&mut verdicts),
-                    take,
-                )
+                .work(&self.topic, &self.group, verdicts, Some(take))
                 .await?;
             refused.append(&mut worked.refused);
-            let (given, others, lease) = jobs::read(self, &worked.taken).await;
-            if let Err(revoked) = self
+
+            let ReadJobs {
+                jobs,
+                undelivered,
+                lease,
+            } = jobs::read(self, &worked.taken).await;
+
+            // The worker may have lost its grant while it waited.
+            let allowed = self
                 .cx
-                .may_consume(self.topic.name.as_str(), Some(&self.group))
-            {
-                let back = worked.taken.iter().map(|(receipt, _)| *receipt).collect();
-                self.say(Verdicts {
-                    back,
-                    ..Verdicts::default()
-                })
-                .await;
+                .may_consume(self.topic.name.as_str(), Some(&self.group));
+            if let Err(revoked) = allowed {
+                self.release(receipts_of(&worked)).await;
                 return Err(revoked);
             }
-            let unread = !others.back.is_empty();
-            self.say(others).await;
-            if !given.is_empty() {
-                return Ok((Worked { refused, ..worked }, given, lease));
+
+            let has_unread = !undelivered.back.is_empty();
+            self.report(undelivered).await;
+
+            if jobs.is_empty() {
+                let is_over = Instant::now() >= self.deadline
+                    || self.service.broker.is_stopping()
+                    || respond.is_closed();
+                if !is_over {
+                    // Without a pause, the same unreadable records would be taken again at once.
+                    if has_unread {
+                        tokio::time::sleep(UNREAD_PAUSE).await;
+                    }
+                    continue;
+                }
+                worked.taken.clear();
+                worked.waiting_for.get_or_insert(WaitingFor::Unknown);
             }
-            if Instant::now() >= self.deadline
-                || self.service.broker.is_stopping()
-                || answer.is_closed()
-            {
-                let waiting_for = worked.waiting_for.or(Some(WaitingFor::Unknown));
-                return Ok((
-                    Worked {
-                        taken: vec![],
-                        refused,
-                        waiting_for,
-                        ..worked
-                    },
-                    given,
-                    lease,
-                ));
-            }
-            if unread {
-                tokio::time::sleep(UNREAD_PAUSE).await;
-            }
+
+            return Ok(Delivery {
+                topic: self.topic.name.clone(),
+                jobs,
+                worked: Worked { refused, ..worked },
+                lease,
+            });
         }
+    }
+
+    /// Returns how long the next request to the coordinator may wait for jobs.
+    fn next_wait_ms(&self) -> u64 {
+        let wait_ms_max = if self.cx.principal.identity().is_some() {
+            REAUTHORIZE_MS
+        } else {
+            WORK_WAIT_MS_MAX
+        };
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        remaining_ms.min(wait_ms_max)
+    }
+
+    /// Returns reserved jobs to the queue, without counting an attempt.
+    async fn release(&self, receipts: Vec<Receipt>) {
+        let verdicts = Verdicts {
+            back: receipts,
+            ..Verdicts::default()
+        };
+        self.report(verdicts).await;
     }
 
     /// Informs the coordinator of reserved jobs that were not delivered. If that fails, the jobs
     /// are redelivered after their timeout.
-    async fn say(&self, verdicts: Verdicts) {
+    async fn report(&self, verdicts: Verdicts) {
         if verdicts.count() > 0
             && let Err(error) = self
                 .service
@@ -389,4 +410,8 @@ impl Taking {
                 returned to the queue; they will be redelivered after their timeout");
         }
     }
+}
+
+fn receipts_of(worked: &Worked) -> Vec<Receipt> {
+    worked.taken.iter().map(|(receipt, _)| *receipt).collect()
 }

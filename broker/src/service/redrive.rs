@@ -7,11 +7,12 @@ mod source;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use cursor::Position;
-use pubsub_core::group::redrive::{Letter, Marks, Operation, Outcome, Plan, REDRIVE_LEVEL};
+use pubsub_core::group::redrive::{Letter, Marks, Plan, REDRIVE_LEVEL, TooManyRanges};
+use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, Offset};
 use pubsub_core::limits::{REDRIVE_RANGES_MAX, REDRIVE_STEP_LETTERS};
 use pubsub_core::wire::error::ErrorCode;
@@ -41,7 +42,9 @@ pub(crate) async fn redrive(
     group: GroupId,
     request: RedriveRequest,
 ) -> ServiceResult<Redriven> {
-    let (service, cx) = (service.clone(), cx.clone());
+    let service = service.clone();
+    let cx = cx.clone();
+
     // Run in a separate task, so that a client disconnect neither leaves an intent open nor skips
     // the audit line.
     let task = tokio::spawn(async move {
@@ -72,6 +75,7 @@ async fn run(
     let selection = selection(request)?;
     let after = Position::parse(request.after.as_deref(), dead_letters.as_ref(), "body")?;
     check(service, &topic).await?;
+
     let mut totals = Redriven::new(group.as_str(), topic.name.as_str());
     let Some(dead_letters) = dead_letters else {
         totals.skipped = beyond(selection.as_ref(), &[]);
@@ -84,6 +88,7 @@ async fn run(
         topic,
         dead_letters,
     };
+
     // Get the acknowledged end offsets first. Otherwise a lagging replica, for example after a
     // failover, could make the redrive stop before the newest dead letters.
     let acknowledged = if after.is_none() {
@@ -106,6 +111,7 @@ async fn run(
             }
         }
     };
+
     let marks = source
         .marks(bounds.iter().map(|bounds| bounds.start).collect())
         .await?;
@@ -205,9 +211,11 @@ impl Redrive<'_> {
             // its dead letters.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
-                (self.position.partition, self.position.offset) = (partition + 1, 0);
+                self.position.partition = partition + 1;
+                self.position.offset = 0;
                 continue;
             }
+
             if budget.is_spent() {
                 self.totals.next = Some(self.position.to_string());
                 break;
@@ -280,7 +288,8 @@ impl Redrive<'_> {
         offsets: Range<Offset>,
         budget: &mut Budget,
     ) -> ServiceResult<Offset> {
-        let (source, from) = (&self.source, offsets.start);
+        let source = &self.source;
+        let from = offsets.start;
         let marks = self.marks.get(&partition).cloned().unwrap_or_default();
         let selected = self
             .selection
@@ -289,6 +298,7 @@ impl Redrive<'_> {
         let wants = |offset: Offset| {
             selected.map_or_else(|| !marks.contains(offset), |it| it.contains(&offset))
         };
+
         let _admitted = source
             .service
             .memory
@@ -304,7 +314,8 @@ impl Redrive<'_> {
             marks.skip(page.next).min(offsets.end)
         };
 
-        let (mut candidates, mut skipped) = (Vec::new(), Vec::new());
+        let mut candidates = Vec::new();
+        let mut skipped = Vec::new();
         for letter in &page.letters {
             match letter.candidate(&source.topic.entry) {
                 Ok(candidate) => candidates.push(candidate),
@@ -313,6 +324,9 @@ impl Redrive<'_> {
                 }
             }
         }
+
+        // The ranges will be marked as redriven. They leave out the skipped dead letters, so that a
+        // later redrive can try them again.
         let ranges =
             match selected {
                 Some(selected) => {
@@ -339,11 +353,12 @@ impl Redrive<'_> {
                         .collect()
                 }
             };
-        let earlier = if selected.is_some() {
+        let redriven_before = if selected.is_some() {
             0
         } else {
             marks.count(from..next)
         };
+
         let plan = Plan {
             id: Uuid::new_v4(),
             topic: source.topic.id,
@@ -352,7 +367,8 @@ impl Redrive<'_> {
             candidates,
         };
         self.execute(plan, &page.letters).await?;
-        self.count_passed(earlier);
+
+        self.count_passed(redriven_before);
         self.totals.skipped.append(&mut skipped);
         budget.spend(&page);
         Ok(next)
@@ -368,17 +384,19 @@ impl Redrive<'_> {
             let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
+
         // Only the request that closes an intent counts that intent's dead letters as redriven. The
         // counts of concurrent redrives therefore add up to the correct total.
         let deadline = coordinator_deadline();
         loop {
             cx.may_publish(topic.name.as_str())?;
-            let intent = match self.source.ask(Operation::Begin(plan.clone())).await? {
-                Outcome::Open(intent) => intent,
-                Outcome::Unneeded => break,
-                Outcome::TooManyRanges => return Err(too_many_ranges()),
-                Outcome::Marks(_) | Outcome::Finished => return Err(unexpected_reply()),
+            let begin = requests::begin_redrive(self.source.ledger(), plan.clone());
+            let intent = match service.group(begin, coordinator_deadline()).await? {
+                Ok(Some(intent)) => intent,
+                Ok(None) => break,
+                Err(TooManyRanges) => return Err(too_many_ranges()),
             };
+
             let is_here = intent.partition == plan.partition;
             let closed = self
                 .source
@@ -390,6 +408,8 @@ impl Redrive<'_> {
                 .filter(|offset| self.is_ahead(intent.partition, **offset))
                 .count();
             self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
+
+            // If the intent belonged to another request, this plan must be sent again.
             if intent.id == plan.id {
                 break;
             }

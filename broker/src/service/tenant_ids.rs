@@ -5,12 +5,13 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::Progress;
-use pubsub_core::group::{GroupReply, GroupRequest, Reader};
+use pubsub_core::group::requests::{self, Request};
+use pubsub_core::group::{CommitOffset, JoinTopic, Joined, Reader};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::{
-    RESERVED_CONSUMERS, inherit_offsets, is_publish_of, lacks_offsets, scoped_batch,
-    scoped_consumer, tagged_publish, tenant_of_reader,
+    RESERVED_CONSUMERS, is_publish_of, scoped_batch, scoped_consumer, tagged_publish,
+    tenant_of_reader,
 };
 use pubsub_core::wire::error::ErrorCode;
 use uuid::Uuid;
@@ -49,40 +50,46 @@ impl Context {
         Err(ServiceError::new(ErrorCode::Forbidden, detail))
     }
 
-    /// Sends a join or a commit through `ask`. A request without a group is scoped to the offsets
-    /// of the caller's tenant.
+    /// Sends a join through `ask`. A reader without a group gets the offsets of the caller's
+    /// tenant.
     ///
     /// # Errors
     /// 422 for a reserved consumer id, and any error of `ask`.
-    pub(super) async fn with_own_offsets<F: Future<Output = ServiceResult<GroupReply>>>(
+    pub(super) async fn join_with_own_offsets<F: Future<Output = ServiceResult<Joined>>>(
         &self,
-        mut request: GroupRequest,
-        ask: impl Fn(GroupRequest) -> F,
-    ) -> ServiceResult<GroupReply> {
-        let id = match &request {
-            GroupRequest::Join { reader, .. } | GroupRequest::Commit { reader, .. } => {
-                self.own_consumer(reader)?
-            }
-            _ => None,
+        join: JoinTopic,
+        ask: impl Fn(Request<Joined>) -> F,
+    ) -> ServiceResult<Joined> {
+        let Some(id) = self.own_consumer(&join.reader)? else {
+            return ask(requests::join(join)).await;
         };
-        let Some(id) = id else {
-            return ask(request).await;
+        let scoped = JoinTopic {
+            reader: Reader::Consumer(id.clone()),
+            consumer: Some(id),
+            ..join.clone()
         };
-        let unscoped = request.clone();
-        if let GroupRequest::Join {
-            reader, consumer, ..
+        let mut joined = ask(requests::join(scoped)).await?;
+
+        // The consumer may have committed offsets before its principal became a member of the
+        // tenant.
+        if joined.lacks_offsets() {
+            let earlier = ask(requests::join(join)).await?;
+            joined.inherit_offsets(&earlier);
         }
-        | GroupRequest::Commit {
-            reader, consumer, ..
-        } = &mut request
-        {
-            (*reader, *consumer) = (Reader::Consumer(id.clone()), Some(id));
+        Ok(joined)
+    }
+
+    /// Returns the request for a commit. A reader without a group commits to the offsets of the
+    /// caller's tenant.
+    ///
+    /// # Errors
+    /// 422 for a reserved consumer id.
+    pub(super) fn own_commit(&self, mut commit: CommitOffset) -> ServiceResult<Request<i64>> {
+        if let Some(id) = self.own_consumer(&commit.reader)? {
+            commit.reader = Reader::Consumer(id.clone());
+            commit.consumer = Some(id);
         }
-        let mut reply = ask(request).await?;
-        if lacks_offsets(&reply) {
-            inherit_offsets(&mut reply, &ask(unscoped).await?);
-        }
-        Ok(reply)
+        Ok(requests::commit(commit))
     }
 
     /// Returns the consumer id under which a reader's offsets are stored for the caller's tenant.

@@ -11,12 +11,12 @@ use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceResult;
 use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
+use pubsub_core::group::GroupError;
 use pubsub_core::group::kafka::Annotation;
+use pubsub_core::group::requests::{self, Request};
 use pubsub_core::group::transactions::{
-    InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError,
-    TransactionalId,
+    InTransaction, Participants, TRANSACTIONS_LEVEL, TransactionError, TransactionalId,
 };
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::Role;
 use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -82,12 +82,9 @@ impl Service {
         current: Option<ProducerEpoch>,
         forward: bool,
     ) -> Result<ProducerEpoch, Refused> {
-        let init = Operation::Init {
-            timeout_ms,
-            current,
-            random_id: random_producer_id(),
-        };
-        next_producer(self.request(authorized_id(cx, id)?, init, forward).await?)
+        let id = authorized_id(cx, id)?;
+        let init = requests::init_producer(id.clone(), timeout_ms, current, random_producer_id());
+        self.serve_producer(&id, init, forward).await
     }
 
     /// Adds all of these partitions to the transaction, or none. Returns for each partition whether
@@ -102,10 +99,11 @@ impl Service {
         let place =
             |(name, index): &(&str, u32)| self.topic_to_publish(cx, name)?.partition(*index);
         let places: Vec<_> = partitions.iter().map(place).collect();
+
         if places.iter().all(Result::is_ok) {
             let participants = Participants::of_partitions(places.iter().flatten().copied());
-            self.request(id, Operation::Add(by.producer, participants), by.forward)
-                .await?;
+            let add = requests::add_participants(id.clone(), by.producer, participants);
+            self.serve_producer(&id, add, by.forward).await?;
         }
         Ok(places)
     }
@@ -117,13 +115,12 @@ impl Service {
         by: Transactor<'_>,
         group: &str,
     ) -> Result<(), Refused> {
-        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, group)?);
-        self.request(
-            id,
-            Operation::Add(by.producer, Participants::of_group(group)),
-            by.forward,
-        )
-        .await?;
+        let id = authorized_id(cx, by.id)?;
+        let group = authorized_group(cx, group)?;
+
+        let add =
+            requests::add_participants(id.clone(), by.producer, Participants::of_group(group));
+        self.serve_producer(&id, add, by.forward).await?;
         Ok(())
     }
 
@@ -149,6 +146,7 @@ impl Service {
                 .broker
                 .image()
                 .is_some_and(|image| image.tenants.is_empty());
+
         let is_open_here = |at: &TopicPartition| {
             self.broker.view(*at).is_some_and(|view| {
                 let view = view.borrow();
@@ -156,6 +154,7 @@ impl Service {
             })
         };
         let (open, new): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_open_here);
+
         let mut verified: Verified = open.into_iter().map(|at| (at, None)).collect();
         if !new.is_empty() {
             let number = self
@@ -176,11 +175,12 @@ impl Service {
         member: &Member,
         offsets: &[(&str, u32, i64, &Annotation)],
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
-        let (id, group) = (
-            authorized_id(cx, by.id)?,
-            authorized_group(cx, &member.group)?,
-        );
+        let id = authorized_id(cx, by.id)?;
+        let group = authorized_group(cx, &member.group)?;
         self.require_coordinator(&group, by.forward)?;
+
+        // With the number, the group rejects the commit if it arrives after the transaction's
+        // marker.
         let number = self.verify(id, by, Participants::of_group(group)).await?;
         let transaction = InTransaction {
             producer_id: by.producer.id,
@@ -197,35 +197,26 @@ impl Service {
         by: Transactor<'_>,
         commits: bool,
     ) -> Result<ProducerEpoch, Refused> {
-        let end = Operation::End {
-            producer: by.producer,
-            commits,
-            raises_epoch: by.is_version_2,
-        };
-        next_producer(
-            self.request(authorized_id(cx, by.id)?, end, by.forward)
-                .await?,
-        )
+        let id = authorized_id(cx, by.id)?;
+        let end = requests::end_transaction(id.clone(), by.producer, commits, by.is_version_2);
+        self.serve_producer(&id, end, by.forward).await
     }
 
+    /// Returns the number of the transaction that a write belongs to. In version 2 of the protocol,
+    /// the write also adds its participants.
     async fn verify(
         &self,
         id: TransactionalId,
         by: Transactor<'_>,
         participants: Participants,
     ) -> Result<TransactionNumber, GroupError> {
-        let operation = if by.is_version_2 {
-            Operation::Add
+        let request = if by.is_version_2 {
+            requests::add_participants(id.clone(), by.producer, participants)
         } else {
-            Operation::Verify
+            requests::verify_participants(id.clone(), by.producer, participants)
         };
-        match self
-            .transact(id, operation(by.producer, participants), true)
-            .await?
-        {
-            Outcome::Member(number) => Ok(number),
-            _ => Err(GroupError::Unavailable),
-        }
+        // A write goes to its partition or group, so the coordinator is usually another broker.
+        self.transact(&id, request, true).await
     }
 
     fn require_coordinator(&self, id: &TransactionalId, forward: bool) -> Result<(), Refused> {
@@ -241,50 +232,39 @@ impl Service {
     }
 
     /// Serves a request that a producer has addressed to its coordinator.
-    async fn request(
+    async fn serve_producer<R>(
         &self,
-        id: TransactionalId,
-        operation: Operation,
+        id: &TransactionalId,
+        request: Request<R>,
         forward: bool,
-    ) -> Result<Outcome, Refused> {
-        self.require_coordinator(&id, forward)?;
-        Ok(self.transact(id, operation, forward).await?)
+    ) -> Result<R, Refused> {
+        self.require_coordinator(id, forward)?;
+        Ok(self.transact(id, request, forward).await?)
     }
 
-    /// Sends an operation to the coordinator of a transactional id. During an upgrade, it fails as
-    /// if the coordinator were unavailable, so that clients retry until the upgrade is complete.
-    async fn transact(
+    /// Sends a request to the coordinator of a transactional id. During an upgrade, it fails as if
+    /// the coordinator were unavailable, so that clients retry until the upgrade is complete.
+    async fn transact<R>(
         &self,
-        id: TransactionalId,
-        operation: Operation,
+        id: &TransactionalId,
+        request: Request<R>,
         forward: bool,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<R, GroupError> {
         if !self.await_transactions().await {
             return Err(GroupError::Unavailable);
         }
-        match ask_with(
-            &self.broker,
-            GroupRequest::Transaction {
-                id: id.clone(),
-                operation,
-            },
-            forward,
-        )
-        .await
+        let reply = ask_with(&self.broker, request, forward).await;
+
+        // Log the cause, because most responses have no field for an error message.
+        if let Err(error @ GroupError::Transaction { cause }) = &reply
+            && matches!(
+                cause,
+                TransactionError::TooManyIds | TransactionError::TooLarge
+            )
         {
-            Ok(GroupReply::Transaction { outcome }) => Ok(outcome),
-            Ok(_) => Err(GroupError::Unavailable),
-            Err(error) => {
-                // Log the cause, because most responses have no field for an error message.
-                if let GroupError::Transaction {
-                    cause: TransactionError::TooManyIds | TransactionError::TooLarge,
-                } = error
-                {
-                    tracing::warn!(transactional_id = id.as_str(), %error, "a transaction was refused");
-                }
-                Err(error)
-            }
+            tracing::warn!(transactional_id = id.as_str(), %error, "a transaction was refused");
         }
+        reply
     }
 }
 
@@ -298,11 +278,4 @@ fn authorized_id(cx: &Context, id: &str) -> Result<TransactionalId, Refused> {
     cx.may_transact(id)
         .map_err(forbidden_as(Refused::ForbiddenTransaction))?;
     TransactionalId::try_from(id).map_err(|_| Refused::InvalidTransactionalId)
-}
-
-fn next_producer(outcome: Outcome) -> Result<ProducerEpoch, Refused> {
-    match outcome {
-        Outcome::Producer(producer) => Ok(producer),
-        _ => Err(GroupError::Unavailable.into()),
-    }
 }

@@ -5,8 +5,7 @@ use crate::cluster::broker::Broker;
 use crate::cluster::groups::DeadLetterJob;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
-use crate::service::dead_letters::authorize;
-use crate::service::dead_letters::letters;
+use crate::service::dead_letters::{authorize, dead_letter_topic};
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::topics::Topic;
@@ -55,6 +54,7 @@ async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLet
         tracing::warn!(%group, %place, offset, %error, "a record could not be dead-lettered yet");
         DeadLetterOutcome::Later
     });
+
     // If the receiver is gone, the coordinator has changed, and its successor repeats the request.
     let _ = reply.send(outcome);
 }
@@ -74,6 +74,7 @@ async fn write_dead_letter(
     let Some(topic) = Topic::of(&image, place.topic) else {
         return Ok(DeadLetterOutcome::Gone);
     };
+
     let _admitted = service.memory.admit_copy(&topic.entry.config).await;
     let reading = Reading {
         newest: false,
@@ -81,11 +82,12 @@ async fn write_dead_letter(
     };
     let cursor = Cursor::new(*place, *offset);
     let page = reading.page(cursor, Instant::now() + WAIT_MAX).await?;
-    let copy = match page
+    let record = page
         .records()
         .next()
-        .filter(|record| record.offset == *offset)
-    {
+        .filter(|record| record.offset == *offset);
+
+    let copy = match record {
         Some(record) => {
             let form = kafka_form(service.cluster_layer(), page.replica, *place, *offset).await?;
             copy(
@@ -96,36 +98,47 @@ async fn write_dead_letter(
                 service.reaches(LARGE_RECORD_LEVEL),
             )
         }
+        // This replica does not have the record yet.
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
         // If the offset is below the log start, retention removed the record, not compaction.
-        None if topic.entry.config.compact && *offset >= page.log_start => notice(
-            dead_letter,
-            &topic.name,
-            key_at(&reading, dead_letter).await,
-        ),
+        None if topic.entry.config.compact && *offset >= page.log_start => {
+            let key = key_at(&reading, dead_letter).await;
+            notice(dead_letter, &topic.name, key)
+        }
         None => return Ok(DeadLetterOutcome::Gone),
     };
+
     let Some(copy) = copy else {
+        // The record is already a dead letter, and is not copied again. Only its worker may drop
+        // it. Otherwise it keeps being redelivered.
         return Ok(if dead_letter.by_worker {
             DeadLetterOutcome::Done
         } else {
             DeadLetterOutcome::Never
         });
     };
+
+    // Check before every copy, because the grants may have changed since the topic was chosen.
     let DeadLetter { to, principal, .. } = dead_letter;
     if authorize(service, &topic.name, group, to.as_ref(), principal.as_ref()).is_err() {
         // The job stays open, and its group's description reports the reason.
         return Ok(DeadLetterOutcome::Later);
     }
-    let dead = letters(service, &topic, dead_letter.to.as_ref()).await?;
-    if service.dead_letter_limit(dead.name.as_str()).is_some() {
+    let destination = dead_letter_topic(service, &topic, to.as_ref()).await?;
+    if service
+        .dead_letter_limit(destination.name.as_str())
+        .is_some()
+    {
         return Ok(DeadLetterOutcome::Later);
     }
-    let partition = place.partition % dead.partitions().max(1);
+
+    // The dead letters of one partition stay together, even if the destination has fewer
+    // partitions.
+    let partition = place.partition % destination.partitions().max(1);
     service
-        .append_internal(&dead, partition, copy, TIMEOUT)
+        .append_internal(&destination, partition, copy, TIMEOUT)
         .await?;
-    tracing::info!(%group, %place, offset, attempts,  to = %dead.name, "a record was dead-lettered");
+    tracing::info!(%group, %place, offset, attempts, to = %destination.name, "a record was dead-lettered");
     Ok(DeadLetterOutcome::Done)
 }
 
@@ -150,12 +163,14 @@ async fn kafka_form(
         let peer_base = broker.endpoint(replica).ok_or_else(unread)?.peer_base;
         stored_at(broker.inner.questions.peers(), &peer_base, place, offset).await
     };
+
     // A gap means that compaction has just removed the record. Fail this attempt; the next one then
     // handles the record as removed.
     let stored = stored.filter(|batch| !batch.is_gap()).ok_or_else(unread)?;
     if !stored.is_kafka() {
         return Ok(None);
     }
+
     let found = stored
         .kafka_forms(offset..offset + 1)
         .ok()
@@ -178,20 +193,22 @@ fn copy(
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
+
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
+
     // With the added headers, the copy may exceed the record size limit, as long as it fits in a
     // batch. It can fail to fit only if escapes or repeated header names have inflated the record.
-    let with = |headers| {
+    let copy_with = |headers| {
         record
             .copy(form, headers)
             .ok()
             .filter(|copy| may_be_large || !copy.is_large())
     };
-    with(&added).or_else(|| {
+    copy_with(&added).or_else(|| {
         let DeadLetter { place, offset, .. } = dead_letter;
         tracing::warn!(%place, offset, "a dead letter was too large for its dead-letter headers to be added");
-        with(&[])
+        copy_with(&[])
     })
 }
 
@@ -229,6 +246,7 @@ fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> O
         .collect();
     headers.insert(COMPACTED_HEADER.to_owned(), "true".into());
     headers.extend(key.map(|key| (KEY_HEADER.to_owned(), key.into())));
+
     let mut batch = BatchBuilder::new();
     batch.push(
         None,

@@ -6,12 +6,11 @@ use crate::service::error::{ServiceResult, group as group_error};
 use crate::service::topics::Topic;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use pubsub_core::group::GroupRequest;
+use pubsub_core::group::requests;
 use pubsub_core::group::transactions::Ending;
 use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::record::transaction::Marker;
 use pubsub_core::wire::error::ErrorCode;
-
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -19,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial and maximum pause between attempts. The pause doubles after each attempt.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The pause after the first failed attempt. It doubles after each further one.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 enum Target {
     Partition(TopicPartition),
@@ -38,81 +38,99 @@ pub(crate) async fn run(
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
     let serve = async {
-        while let Some(one) = decided.recv().await {
-            tokio::spawn(
-                cancel
-                    .clone()
-                    .run_until_cancelled_owned(complete(service.clone(), one)),
-            );
+        while let Some(transaction) = decided.recv().await {
+            let completion = complete(service.clone(), transaction);
+            tokio::spawn(cancel.clone().run_until_cancelled_owned(completion));
         }
     };
     cancel.run_until_cancelled(serve).await;
     Ok(())
 }
 
+/// Writes a transaction's markers to all participants concurrently, and then tells the coordinator.
 async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
-    let partitions = ending.participants.partitions().map(Target::Partition);
-    let targets: Vec<_> = partitions
-        .chain(
-            ending
-                .participants
-                .groups
-                .iter()
-                .cloned()
-                .map(Target::Group),
-        )
-        .collect();
     let writes = FuturesUnordered::new();
-    for target in targets {
-        writes.push(write_marker(&service, &ending, target));
+    for partition in ending.participants.partitions() {
+        writes.push(write_marker(
+            &service,
+            &ending,
+            Target::Partition(partition),
+        ));
     }
+    for group in &ending.participants.groups {
+        writes.push(write_marker(
+            &service,
+            &ending,
+            Target::Group(group.clone()),
+        ));
+    }
+
     tokio::select! {
         // The coordinator has changed, and the next one starts over.
         () = reply.closed() => {}
         _ = writes.count() => {
             service.cluster_layer().inner.metrics.transaction_completed(ending.marker.commits);
+            // If the coordinator has just changed, the next one writes the markers again.
             let _ = reply.send(());
         }
     }
 }
 
+/// Writes one marker. It retries without a limit, because a decision is final, and the
+/// participant's readers are blocked until it has the marker.
 async fn write_marker(service: &Service, ending: &Ending, target: Target) {
-    let (mut pause, mut has_warned) = (PAUSES.0, false);
-    while let Err(error) = attempt(service, ending.marker, &target).await {
-        if pause == PAUSES.1 && !std::mem::replace(&mut has_warned, true) {
+    let mut pause = PAUSE_MIN;
+    let mut has_warned = false;
+    loop {
+        let written = match &target {
+            Target::Partition(partition) => {
+                write_to_partition(service, ending.marker, *partition).await
+            }
+            Target::Group(group) => write_to_group(service, ending.marker, group).await,
+        };
+        let Err(error) = written else {
+            return;
+        };
+
+        // The first few failures are normal during a leader change.
+        if pause == PAUSE_MAX && !has_warned {
+            has_warned = true;
             tracing::warn!(transactional_id = ending.id.as_str(), %error, "a transaction's marker cannot be written yet");
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSES.1);
+        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
-async fn attempt(service: &Service, marker: Marker, target: &Target) -> ServiceResult<()> {
-    let at = match target {
-        Target::Partition(at) => *at,
-        Target::Group(group) => {
-            let request = GroupRequest::EndOffsets {
-                group: group.clone(),
-                marker,
-            };
-            let ended = service
-                .cluster_layer()
-                .group(request, Instant::now() + TIMEOUT)
-                .await;
-            return ended.map(drop).map_err(|error| group_error(&error));
-        }
-    };
-    let Some(topic) = Topic::of(&*service.image().await?, at.topic) else {
+async fn write_to_partition(
+    service: &Service,
+    marker: Marker,
+    at: TopicPartition,
+) -> ServiceResult<()> {
+    let image = service.image().await?;
+    let Some(topic) = Topic::of(&image, at.topic) else {
+        // The topic was deleted, so it needs no marker.
         return Ok(());
     };
+
     let batch = marker.batch(crate::clock::trusted_ms());
     match service
         .append_internal(&topic, at.partition, batch, TIMEOUT)
         .await
     {
+        Ok(_) => Ok(()),
         // Fencing counts as success. Only a later transaction can have a higher epoch, so this one
         // has already ended in that partition.
-        Err(error) if error.code() != ErrorCode::ProducerFenced => Err(error),
-        _ => Ok(()),
+        Err(error) if error.code() == ErrorCode::ProducerFenced => Ok(()),
+        Err(error) => Err(error),
     }
+}
+
+async fn write_to_group(service: &Service, marker: Marker, group: &GroupId) -> ServiceResult<()> {
+    let request = requests::end_offsets(group.clone(), marker);
+    service
+        .cluster_layer()
+        .group(request, Instant::now() + TIMEOUT)
+        .await
+        .map_err(|error| group_error(&error))
 }

@@ -7,8 +7,9 @@
 //! its partitions.
 
 use super::kafka::{Annotation, Profile, split};
+use super::requests::JOINED;
 use super::transactions::InTransaction;
-use super::{GroupError, GroupReply, GroupRequest, Held, Reader};
+use super::{CommitOffset, GroupError, GroupReply, GroupRequest, Held, JoinTopic, Reader};
 use crate::Mono;
 use crate::control::Ticket;
 use crate::ids::{ConsumerId, GroupId, TopicId, TopicName, TopicPartition};
@@ -337,7 +338,7 @@ impl Members {
                     .filter(|epoch| *epoch > 0);
                 let (consumer, instance) = consumer.as_ref().map(split).unzip();
                 let commit = |(index, (place, next)): (usize, &(TopicPartition, i64))| {
-                    GroupRequest::Commit {
+                    GroupRequest::Commit(CommitOffset {
                         reader: Reader::Group(group.clone()),
                         consumer: consumer.clone(),
                         topic: place.topic,
@@ -348,7 +349,7 @@ impl Members {
                         instance: instance.clone().flatten(),
                         annotation: annotations.get(index).cloned(),
                         transaction: *transaction,
-                    }
+                    })
                 };
                 Ok(offsets.iter().enumerate().map(commit).collect())
             }
@@ -396,11 +397,11 @@ impl Members {
         // further in those partitions in the meantime.
         if let (
             Request::Join { .. },
-            GroupRequest::Join {
+            GroupRequest::Join(JoinTopic {
                 held,
                 anew: anew @ false,
                 ..
-            },
+            }),
         ) = (&pending.request, &mut *asked)
             && result == Err(GroupError::Fenced)
             && held
@@ -579,7 +580,7 @@ fn join(
     let ((consumer, instance), (session_ms, options)) = (split(id), joining.unzip());
     // Setting `held` prevents the request from taking the name over from another process.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
-    GroupRequest::Join {
+    GroupRequest::Join(JoinTopic {
         reader: Reader::Group(group.clone()),
         consumer: Some(consumer),
         topic,
@@ -593,7 +594,7 @@ fn join(
         instance,
         session_ms,
         profile: options.and_then(|options| options.profile.clone()),
-    }
+    })
 }
 
 fn leave((group, id): &MemberId, topic: Option<TopicId>) -> GroupRequest {
@@ -607,20 +608,9 @@ fn leave((group, id): &MemberId, topic: Option<TopicId>) -> GroupRequest {
 
 /// Returns the epoch and partitions of a response to [`join`].
 fn joined(result: Result<GroupReply, GroupError>) -> Result<(u64, Vec<u32>), GroupError> {
-    match result? {
-        GroupReply::Joined {
-            member_epoch,
-            partitions,
-            ..
-        } => Ok((
-            member_epoch,
-            partitions
-                .into_iter()
-                .map(|(partition, _)| partition)
-                .collect(),
-        )),
-        _ => Err(GroupError::Unavailable),
-    }
+    let joined = JOINED.decode(result)?;
+    let partitions = joined.partitions.iter().map(|(partition, _)| *partition);
+    Ok((joined.member_epoch, partitions.collect()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,19 @@
 //! The state machine that coordinates the groups of one partition of the internal topic.
 //!
+//! [`Groups`] owns the log. The state belongs to separate machines that share this log:
+//!
+//! | Machine | State |
+//! |---|---|
+//! | `members::Memberships` | members, sessions and assignments |
+//! | `positions::Positions` | committed offsets |
+//! | `pending::PendingOffsets` | offsets that wait for a transaction's marker |
+//! | `work::Work` | work queues, their settings and their waiting workers |
+//! | `redrive::Ledgers` | the dead letters that have been redriven |
+//! | `transactions::Transactions` | transactional ids |
+//! | `expiry::Expiry` | how long groups have been idle |
+//!
+//! `dispatch` passes each request to its machine, and has the rules that span machines.
+//!
 //! Each decision is applied in memory immediately and appended to the log. One append is in flight
 //! at a time, and requests that arrive in the meantime go into the next append. A response is held
 //! until the state that it is based on is committed, so that a failover never reverts a response
@@ -12,22 +26,22 @@
 //! After a failed append, the contents of the log are unknown. The state machine then asks the
 //! shell to replace it with a new state machine that replays the log.
 
+mod backup;
 mod compaction;
+mod dispatch;
 mod expiry;
-mod kafka;
+mod members;
 mod pending;
 mod places;
 mod redrive;
 mod replay;
-mod requests;
+mod round;
 mod transactions;
 mod work;
 
-use super::kafka::rebalance;
-use super::membership::Membership;
 use super::positions::Positions;
-use super::records::{self, Record};
-use super::transactions::{Ending, TransactionalId, WAIT_MS};
+use super::records::Record;
+use super::transactions::{Ending, TransactionalId};
 use super::work::{DeadLetter, DeadLetterOutcome, Found, Peek};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
@@ -39,10 +53,16 @@ use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
 pub use expiry::EXPIRY_LEVEL;
+use expiry::Expiry;
+use members::Memberships;
+use pending::PendingOffsets;
 pub use places::{Places, Standing};
+use redrive::Ledgers;
+use round::{HeldReply, Round};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use work::Work;
+use transactions::Transactions;
+use work::{QueueId, Work};
 
 /// Returns the partition of the internal topic whose leader coordinates `reader`.
 pub fn partition_of(reader: &Reader) -> u32 {
@@ -141,67 +161,29 @@ pub enum Action {
     Reload,
 }
 
-/// A response that is held until its round is committed or leadership is confirmed.
-#[derive(Debug)]
-struct Waiting {
-    ticket: Ticket,
-    result: Result<GroupReply, GroupError>,
-    /// Whether the request changed any state. If it did, a failed round makes its outcome unknown.
-    changes: bool,
-}
-
-impl Waiting {
-    fn answer(self, outcome: Result<(), GroupError>) -> Action {
-        Action::Reply {
-            ticket: self.ticket,
-            result: outcome.and(self.result),
-        }
-    }
-}
-
-/// A round: the records of one append, or one leadership confirmation, together with the responses
-/// that wait for it to complete.
-#[derive(Debug, Default)]
-struct Round {
-    records: Vec<Record>,
-    replies: Vec<Waiting>,
-    /// Jobs to copy to the dead-letter topic once their dead-letter mark is committed. The mark
-    /// ensures that they are not delivered again.
-    dead_letter: Vec<DeadLetter>,
-    /// Transactions that this round's records decide.
-    endings: Vec<Ending>,
-    /// Abandoned groups that this round's records delete.
-    expired: Vec<GroupId>,
-    /// Whether the round is an append rather than only a leadership confirmation.
-    appends: bool,
-}
-
 /// The groups of one partition of the internal topic.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// The highest epoch of any group so far, including deleted groups. A recreated group continues
-    /// above it.
-    epochs: u64,
-    /// Groups that have members.
-    groups: BTreeMap<GroupId, Membership>,
-    /// Groups whose members assign the work themselves. A group is never in both this map and
-    /// `groups`.
-    rebalances: BTreeMap<GroupId, rebalance::Group>,
+    members: Memberships,
     positions: Positions,
+    pending: PendingOffsets,
     work: Work,
-    redrives: redrive::Ledgers,
-    expiry: expiry::Expiry,
-    transactions: transactions::Transactions,
-    pending: pending::PendingOffsets,
-    /// Unrecognized records, kept verbatim. A later release wrote them, and will need them again
-    /// when it next coordinates this partition.
-    foreign: BTreeMap<Vec<u8>, Vec<u8>>,
-    log: LogSize,
+    redrives: Ledgers,
+    transactions: Transactions,
+    expiry: Expiry,
+
+    /// The newest metadata.
+    image: Option<Arc<Image>>,
     deleted: BTreeSet<TopicId>,
     /// When all groups were last checked for expired sessions. This periodic check covers the
     /// groups that no longer receive requests.
     swept: Mono,
-    under_way: Option<Round>,
+
+    /// Unrecognized records, kept verbatim. A later release wrote them, and will need them again
+    /// when it next coordinates this partition.
+    foreign: BTreeMap<Vec<u8>, Vec<u8>>,
+    log: LogSize,
+    in_flight: Option<Round>,
     next: Round,
     rules: Rules,
 }
@@ -217,14 +199,13 @@ impl Groups {
     /// the log exceeds twice the live state plus `spare_bytes`.
     pub fn with(spare_bytes: usize, rules: Rules) -> Self {
         Self {
+            members: Memberships::new(rules),
+            work: Work::new(rules),
+            transactions: Transactions::new(rules),
             log: LogSize::with(spare_bytes),
             rules,
             ..Self::default()
         }
-    }
-
-    fn without(&self, rule: Weakening) -> bool {
-        self.rules.without(rule)
     }
 
     /// Starts receipt numbers at a value derived from the wall clock, unless the log has higher
@@ -237,287 +218,248 @@ impl Groups {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }
 
+    /// From now on, deletes consumer groups that have had no members and no commits for `limit_ms`.
+    pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
+        self.expiry.enable(now, limit_ms);
+    }
+
     /// Starts coordinating after the log is replayed. Every member gets a fresh session, because
     /// only the previous coordinator knew which members were alive.
     pub fn begin(&mut self, now: Mono) {
         self.swept = now;
-        self.work.begin(now);
+        self.members.begin(now);
         self.pending.begin(now);
+        self.work.begin(now);
         self.next.endings = self.transactions.begin(now);
-        self.rebalances
-            .values_mut()
-            .for_each(|group| group.begin(now));
         self.log.opened(&self.snapshot(now));
-        if !self.without(Weakening::SessionsOfBefore) {
-            self.groups
-                .values_mut()
-                .for_each(|membership| membership.restart_sessions(now));
-        }
+    }
+
+    /// Tells all waiting clients to retry, because this state machine is no longer the coordinator.
+    pub fn end(&mut self) -> Vec<Action> {
+        let mut waiting = self.work.end();
+        waiting.extend(self.transactions.end());
+
+        let unavailable = |ticket| Action::Reply {
+            ticket,
+            result: Err(GroupError::Unavailable),
+        };
+        waiting.into_iter().map(unavailable).collect()
+    }
+
+    /// Returns whether an [`Input::Tick`] may have any work to do.
+    pub fn is_timed(&self) -> bool {
+        self.work.is_timed() || self.expiry.is_enabled() || self.transactions.is_timed()
     }
 
     /// Handles one input and returns the actions to perform, in order.
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
-        if let Input::Request { request, .. } = &input {
-            self.next.records.extend(
-                request
-                    .used_group()
-                    .and_then(|group| self.expiry.note_use(group)),
-            );
-        }
         match input {
-            Input::Request { ticket, .. } if self.next.replies.len() >= INBOX_MAX => {
-                actions.push(Action::Reply {
-                    ticket,
-                    result: Err(GroupError::Unavailable),
-                });
-            }
-            Input::Request {
-                ticket,
-                request: GroupRequest::Work(request),
-            } => {
-                self.sweep(now);
-                let of = (request.group.clone(), request.topic);
-                self.work(now, ticket, request);
-                self.serve(now, &of, &mut actions);
-            }
-            Input::Request {
-                ticket,
-                request: GroupRequest::Transaction { id, operation },
-            } => {
-                self.sweep(now);
-                self.transaction(now, (ticket, now + WAIT_MS), &id, operation);
-            }
-            Input::MarkersWritten { id, marker } => {
-                self.markers_written(now, (&id, marker), &mut actions)
-            }
+            Input::Request { ticket, request } => self.request(now, ticket, request, &mut actions),
+            Input::Settled { sure, snapshot_at } => match self.in_flight.take() {
+                Some(round) if sure => release(round, snapshot_at, &mut actions),
+                Some(round) => self.fail_round(now, round, &mut actions),
+                None => {}
+            },
             Input::Peeked { peek, found } => {
-                self.peeked(&peek, found.as_ref());
+                self.work.peeked(&peek, found.as_ref());
                 // A failed peek is retried on a later tick.
                 if found.is_some() {
-                    self.serve(now, &(peek.group, peek.place.topic), &mut actions);
+                    let id = QueueId::new(&peek.group, peek.place.topic);
+                    self.work.serve(now, &id, &mut self.next, &mut actions);
                 }
             }
             Input::DeadLetterWritten {
                 dead_letter,
                 outcome,
             } => {
-                self.dead_letter_written(now, &dead_letter, outcome);
-                self.serve(
-                    now,
-                    &(dead_letter.group, dead_letter.place.topic),
-                    &mut actions,
-                );
+                self.work.dead_letter_written(now, &dead_letter, outcome);
+                // The finished job may have been blocking the next job with its key.
+                let id = QueueId::new(&dead_letter.group, dead_letter.place.topic);
+                self.work.serve(now, &id, &mut self.next, &mut actions);
+            }
+            Input::MarkersWritten { id, marker } => {
+                self.transactions
+                    .markers_written(now, &id, marker, &mut self.next, &mut actions);
             }
             Input::Tick => {
-                self.serve_all(now, &mut actions);
+                self.work.tick(now, &mut self.next, &mut actions);
                 self.expire_groups(now);
-                self.tick_transactions(now);
+                self.transactions.tick(now, &mut self.next);
             }
-            Input::Request { ticket, request } => {
-                self.sweep(now);
-                let before = self.next.records.len();
-                let result = self.request(now, request);
-                let changes = self.next.records.len() > before;
-                self.next.replies.push(Waiting {
-                    ticket,
-                    result,
-                    changes,
-                });
+            Input::Metadata(image) => {
+                self.work
+                    .follow_topics(&image, &self.positions, &mut self.next);
+                self.transactions.follow_topics(&image);
+                self.image = Some(image);
             }
-            Input::Settled { sure, snapshot_at } => {
-                self.settled(now, (sure, snapshot_at), &mut actions)
-            }
-            Input::Metadata(image) => self.follow_topics(image),
             Input::Deleted { topics } => self.drop_topics(topics),
         }
+
         self.start_round(now, &mut actions);
         actions
     }
 
+    fn request(
+        &mut self,
+        now: Mono,
+        ticket: Ticket,
+        request: GroupRequest,
+        actions: &mut Vec<Action>,
+    ) {
+        // Even a request that is rejected shows that its group is not abandoned.
+        if let Some(group) = request.used_group() {
+            self.next.records.extend(self.expiry.note_use(group));
+        }
+
+        if self.next.replies.len() >= INBOX_MAX {
+            actions.push(Action::Reply {
+                ticket,
+                result: Err(GroupError::Unavailable),
+            });
+            return;
+        }
+
+        self.sweep(now);
+        self.dispatch(now, ticket, request, actions);
+    }
+
+    /// Passes the next round to the shell, unless it is empty or another round is in flight.
     fn start_round(&mut self, now: Mono, actions: &mut Vec<Action>) {
-        if self.under_way.is_some() {
+        if self.in_flight.is_some() {
             return;
         }
-        self.note_queues(now);
-        self.next
-            .records
-            .extend(self.transactions.take_changes(now));
-        let Round {
-            records,
-            replies,
-            dead_letter,
-            endings,
-            ..
-        } = &self.next;
-        if records.is_empty() && replies.is_empty() && dead_letter.is_empty() && endings.is_empty()
-        {
+
+        // These machines write their records only now, so that one record covers all changes that
+        // a queue or a transactional id has had since the previous round.
+        self.work
+            .log_changes(now, &mut self.positions, &mut self.next);
+        self.transactions.log_changes(now, &mut self.next);
+        if self.next.is_empty() {
             return;
         }
+
         let mut round = std::mem::take(&mut self.next);
+        if self.rules.without(Weakening::AnswerBeforeCommit) {
+            actions.extend(round.replies.drain(..).map(HeldReply::release));
+        }
+        if self.rules.without(Weakening::MarkersBeforeDecision) {
+            actions.extend(round.endings.drain(..).map(Action::WriteMarkers));
+        }
+
+        let records = std::mem::take(&mut round.records);
         let snapshot = if self.log.is_due() {
             self.snapshot(now)
         } else {
             vec![]
         };
-        if self.without(Weakening::AnswerBeforeCommit) {
-            let replies = std::mem::take(&mut round.replies).into_iter();
-            actions.extend(replies.map(|waiting| waiting.answer(Ok(()))));
+        for (key, value) in &records {
+            self.log.add(key, value.as_deref());
         }
-        if self.without(Weakening::MarkersBeforeDecision) {
-            actions.extend(round.endings.drain(..).map(Action::WriteMarkers));
+        if !snapshot.is_empty() {
+            self.log.rewritten(&snapshot);
         }
-        round.appends = !round.records.is_empty() || !snapshot.is_empty();
-        actions.push(if round.appends {
-            let records = std::mem::take(&mut round.records);
-            records
-                .iter()
-                .for_each(|(key, value)| self.log.add(key, value.as_deref()));
-            if !snapshot.is_empty() {
-                self.log.rewritten(&snapshot);
-            }
-            Action::Append { records, snapshot }
+
+        round.appends = !records.is_empty() || !snapshot.is_empty();
+        if round.appends {
+            actions.push(Action::Append { records, snapshot });
         } else {
-            Action::Confirm
-        });
-        self.under_way = Some(round);
+            actions.push(Action::Confirm);
+        }
+        self.in_flight = Some(round);
     }
 
-    fn settled(
-        &mut self,
-        now: Mono,
-        (sure, snapshot_at): (bool, Option<Offset>),
-        actions: &mut Vec<Action>,
-    ) {
-        let Some(round) = self.under_way.take() else {
-            return;
-        };
-        if sure {
-            actions.extend(
-                round
-                    .replies
-                    .into_iter()
-                    .map(|waiting| waiting.answer(Ok(()))),
-            );
-            actions.extend(round.dead_letter.into_iter().map(Action::WriteDeadLetter));
-            actions.extend(round.endings.into_iter().map(Action::WriteMarkers));
-            actions.extend(round.expired.into_iter().map(Action::Expired));
-            actions.extend(snapshot_at.map(|to| Action::Trim { to }));
-            return;
-        }
-        actions.extend(round.replies.into_iter().map(|waiting| {
-            let error = if waiting.changes {
+    /// Handles a round whose outcome is unknown.
+    fn fail_round(&mut self, now: Mono, round: Round, actions: &mut Vec<Action>) {
+        for reply in round.replies {
+            let error = if reply.changes {
                 GroupError::Unknown
             } else {
                 GroupError::Unavailable
             };
-            waiting.answer(Err(error))
-        }));
+            actions.push(reply.fail(error));
+        }
+
         // It is unknown whether the dead-letter marks were committed. If they were, replaying the
         // log finds them.
-        let unmarked = round
-            .dead_letter
-            .into_iter()
-            .map(|dead_letter| (dead_letter, DeadLetterOutcome::Later));
-        unmarked.for_each(|(dead_letter, outcome)| {
-            self.dead_letter_written(now, &dead_letter, outcome)
-        });
-        if round.appends {
-            // The next round was never passed to the shell, so its requests were definitely not
-            // applied.
-            let next = std::mem::take(&mut self.next).replies.into_iter();
-            actions.extend(next.map(|waiting| waiting.answer(Err(GroupError::Unavailable))));
-            actions.push(Action::Reload);
-        } else {
-            self.next.endings.extend(round.endings);
+        for dead_letter in &round.dead_letters {
+            self.work
+                .dead_letter_written(now, dead_letter, DeadLetterOutcome::Later);
         }
+
+        // After a failed confirmation, the state in memory still matches the log. The markers are
+        // written once a later round succeeds.
+        if !round.appends {
+            self.next.endings.extend(round.endings);
+            return;
+        }
+
+        // The next round was never passed to the shell, so its requests were definitely not
+        // applied.
+        for reply in std::mem::take(&mut self.next).replies {
+            actions.push(reply.fail(GroupError::Unavailable));
+        }
+        actions.push(Action::Reload);
     }
 
     /// Periodically expires sessions in all groups, including the groups that receive no requests.
     fn sweep(&mut self, now: Mono) {
-        if now >= self.swept + GROUP_SESSION_MS {
-            self.swept = now;
-            self.groups
-                .values_mut()
-                .for_each(|membership| membership.expire(now, &mut self.epochs));
-            self.rebalances
-                .values_mut()
-                .for_each(|group| group.expire(now));
-            self.transactions.expire(now);
-            self.next.records.extend(self.pending.expire(now));
-            self.note_changes();
-        }
-    }
-
-    /// Removes the expired sessions of one group. Afterwards the group is in `groups` or
-    /// `rebalances` only if it has members.
-    fn expire_members(&mut self, now: Mono, group: &GroupId) {
-        if let Some(membership) = self.groups.get_mut(group) {
-            membership.expire(now, &mut self.epochs);
-        }
-        if let Some(rebalance) = self.rebalances.get_mut(group) {
-            rebalance.expire(now);
-        }
-        self.note_change(group);
-    }
-
-    /// Adds log records for every group that changed, and removes the groups without members.
-    fn note_changes(&mut self) {
-        let next = &mut self.next;
-        self.rebalances.retain(|group, rebalance| {
-            next.records.extend(rebalance.take_changes(group));
-            !rebalance.is_empty()
-        });
-        self.groups.retain(|group, membership| {
-            if std::mem::take(&mut membership.changed) {
-                next.records.push(records::of_group(
-                    group,
-                    Some(&*membership).filter(|some| !some.is_empty()),
-                ));
-            }
-            !membership.is_empty()
-        });
-    }
-
-    /// Like [`Self::note_changes`], but for one group.
-    fn note_change(&mut self, group: &GroupId) {
-        if let Some(rebalance) = self.rebalances.get_mut(group) {
-            self.next.records.extend(rebalance.take_changes(group));
-            if rebalance.is_empty() {
-                self.rebalances.remove(group);
-            }
-        }
-        let Some(membership) = self.groups.get_mut(group) else {
+        if now < self.swept + GROUP_SESSION_MS {
             return;
-        };
-        let live = !membership.is_empty();
-        if std::mem::take(&mut membership.changed) {
-            self.next.records.push(records::of_group(
-                group,
-                Some(&*membership).filter(|_| live),
-            ));
         }
-        if !live {
-            self.groups.remove(group);
+        self.swept = now;
+
+        self.transactions.expire(now);
+        self.next.records.extend(self.pending.expire(now));
+        self.members.expire_all(now, &mut self.next);
+    }
+
+    /// Deletes the consumer groups that have been idle for too long.
+    fn expire_groups(&mut self, now: Mono) {
+        if !self.expiry.is_step_over(now, self.image.as_deref()) {
+            return;
         }
+        self.sweep(now);
+
+        // Work queues never expire, because they guarantee that no job is lost. Also, the operator
+        // would recreate the deleted queue of a `Subscription` resource, starting from the first
+        // record.
+        let mut idle = self.positions.groups();
+        idle.retain(|group| !self.members.has_members(group) && !self.work.has_group(group));
+        let expired = self.expiry.count_step(now, idle, &mut self.next);
+
+        let is_expired = |group: &GroupId| expired.contains(group);
+        let offsets = self
+            .positions
+            .forget(|reader, _| reader.group().is_some_and(is_expired));
+        self.next.records.extend(offsets);
+        let ledgers = self.redrives.forget(|id| is_expired(&id.group));
+        self.next.records.extend(ledgers);
+        self.next.expired.extend(expired);
     }
 
     fn drop_topics(&mut self, topics: BTreeSet<TopicId>) {
         let new: BTreeSet<TopicId> = topics.difference(&self.deleted).copied().collect();
-        if !new.is_empty() {
-            self.next
-                .records
-                .extend(self.positions.forget(|_, topic| new.contains(&topic)));
-            self.drop_work(&new);
-            self.next.records.extend(self.redrives.drop_topics(&new));
-            for membership in self.groups.values_mut() {
-                new.iter()
-                    .for_each(|topic| membership.drop_topic(*topic, &mut self.epochs));
-            }
-            self.note_changes();
-        }
         self.deleted = topics;
+        if new.is_empty() {
+            return;
+        }
+
+        let offsets = self.positions.forget(|_, topic| new.contains(&topic));
+        self.next.records.extend(offsets);
+        self.work.drop_topics(&new, &mut self.next);
+        self.next.records.extend(self.redrives.drop_topics(&new));
+        self.members.drop_topics(&new, &mut self.next);
     }
+}
+
+/// Releases everything that waited for a round that has succeeded.
+fn release(round: Round, snapshot_at: Option<Offset>, actions: &mut Vec<Action>) {
+    actions.extend(round.replies.into_iter().map(HeldReply::release));
+    actions.extend(round.dead_letters.into_iter().map(Action::WriteDeadLetter));
+    actions.extend(round.endings.into_iter().map(Action::WriteMarkers));
+    actions.extend(round.expired.into_iter().map(Action::Expired));
+    actions.extend(snapshot_at.map(|to| Action::Trim { to }));
 }
 
 #[cfg(test)]

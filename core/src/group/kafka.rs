@@ -189,6 +189,17 @@ pub struct Heartbeat {
     pub owned: Option<Partitions>,
 }
 
+/// The response to a [`Heartbeat`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assigned {
+    /// The member's epoch.
+    pub epoch: i32,
+    /// The member's partitions, or `None` if it has left.
+    pub partitions: Option<Partitions>,
+    /// Whether the member is waiting for partitions that other members have not released yet.
+    pub is_waiting: bool,
+}
+
 /// A request to a group's coordinator. Members are identified by their member ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -229,14 +240,7 @@ pub enum Outcome {
     /// The response to `Subscription`.
     Subscription(Subscription),
     /// The response to `ConsumerHeartbeat`.
-    Assigned {
-        /// The member's epoch.
-        epoch: i32,
-        /// The member's partitions, or `None` if it has left.
-        partitions: Option<Partitions>,
-        /// Whether the member is waiting for partitions that other members have not released yet.
-        is_waiting: bool,
-    },
+    Assigned(Assigned),
     /// The response to `DeleteOffsets`: the topics whose offsets were kept.
     InUse(BTreeSet<TopicId>),
     /// The response to all other operations.

@@ -11,6 +11,7 @@ pub(super) mod subscribers;
 
 use super::assignor::assign;
 use super::kafka::Profile;
+use super::session::Session;
 use super::{GroupError, Held};
 use crate::Mono;
 use crate::ids::{ConsumerId, TopicId};
@@ -76,15 +77,8 @@ pub(super) struct Member {
     /// The session timeout in milliseconds, if the member requested one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     session_ms: Option<u64>,
-    /// When the member's session expires.
     #[serde(skip)]
-    pub(super) expires: Mono,
-    /// Whether the member has a Kafka session and has not sent this coordinator a heartbeat yet.
-    /// While this is set, commits do not renew the session. A client that has abandoned its
-    /// membership because the coordinator hung still retries its commits. If they renewed the old
-    /// session, the client's next membership would have to wait for a second session timeout.
-    #[serde(skip)]
-    awaits_heartbeat: bool,
+    pub(super) session: Session,
 }
 
 /// A request to join a group or to renew a membership.
@@ -102,9 +96,8 @@ pub(super) struct Joining<'a> {
 }
 
 impl Member {
-    fn renew(&mut self, now: Mono) {
-        self.expires = now + self.session_ms.unwrap_or(GROUP_SESSION_MS);
-        self.awaits_heartbeat = false;
+    fn timeout_ms(&self) -> u64 {
+        self.session_ms.unwrap_or(GROUP_SESSION_MS)
     }
 }
 
@@ -135,8 +128,11 @@ impl Membership {
             .values_mut()
             .flat_map(|sharing| sharing.members.values_mut())
         {
-            member.renew(now);
-            member.awaits_heartbeat = member.session_ms.is_some();
+            // Only Kafka members choose their session timeout.
+            member.session = match member.session_ms {
+                Some(timeout_ms) => Session::inherited(now, timeout_ms),
+                None => Session::new(now, GROUP_SESSION_MS),
+            };
         }
         self.kafka
             .values_mut()
@@ -153,7 +149,7 @@ impl Membership {
         let ended: BTreeMap<_, _> = self.kafka.extract_if(.., is_over).collect();
         self.changed |= !ended.is_empty();
         self.retain(epochs, |_, name, member| {
-            member.expires > now && !ended.contains_key(name)
+            member.session.expires > now && !ended.contains_key(name)
         });
     }
 
@@ -368,8 +364,7 @@ impl Membership {
             assigned: BTreeMap::new(),
             instance: None,
             session_ms: None,
-            expires: 0,
-            awaits_heartbeat: false,
+            session: Session::default(),
         };
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
@@ -398,7 +393,7 @@ impl Membership {
     }
 
     /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
-    /// so, also renews the member's session, unless `awaits_heartbeat` is set.
+    /// so, also calls [`Session::renew_by_commit`].
     pub(super) fn owns(
         &mut self,
         now: Mono,
@@ -414,8 +409,8 @@ impl Membership {
             return false;
         };
         let own = member_epoch.is_none_or(|epoch| (*since..=self.epoch).contains(&epoch));
-        if own && !member.awaits_heartbeat {
-            member.renew(now);
+        if own {
+            member.session.renew_by_commit(now, member.timeout_ms());
         }
         own
     }
@@ -491,7 +486,7 @@ impl Sharing {
         let free = (0..self.partitions).filter(|no| meant(*no) && !owned.contains(no));
         let free: Vec<u32> = if heartbeat { vec![] } else { free.collect() };
         let member = self.members.get_mut(consumer).expect("it was admitted");
-        member.renew(now);
+        member.session = Session::new(now, member.timeout_ms());
         let before = member.assigned.len();
         if !heartbeat {
             // A member that does not report its partitions holds none between requests.

@@ -85,6 +85,11 @@ impl Positions {
         own.map(|(Position(_, topic, partition), finished)| (*topic, *partition, finished))
     }
 
+    /// Returns whether a group has any committed offset.
+    pub(super) fn has_group(&self, group: &GroupId) -> bool {
+        self.of_group(group).next().is_some()
+    }
+
     /// Returns the groups that have committed offsets.
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
         let named = self

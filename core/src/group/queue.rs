@@ -21,7 +21,7 @@ pub(super) use keys::KeyOrder;
 use keys::{Key, Keyed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-pub(super) use verdicts::{Dying, Handling};
+pub(super) use verdicts::Handling;
 
 /// A job that has been delivered and is not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -269,17 +269,19 @@ impl Queue {
         (self.lone_next || !others).then(|| self.hand_out(offset, terms))
     }
 
-    /// Takes up to `most` ordinary jobs, alternating between retries and new jobs.
-    pub(super) fn take(&mut self, most: usize, terms: &mut Terms<'_>) -> Vec<Handed> {
+    /// Takes up to `jobs_max` ordinary jobs, alternating between retries and new jobs.
+    pub(super) fn take(&mut self, jobs_max: usize, terms: &mut Terms<'_>) -> Vec<Handed> {
         let mut taken = Vec::new();
-        while taken.len() < most {
-            let (new, failed) = (self.next_new(terms), self.again.first().copied());
+        while taken.len() < jobs_max {
+            let new = self.next_new(terms);
+            let failed = self.again.first().copied();
             let chosen = if self.retries_next {
                 failed.or(new)
             } else {
                 new.or(failed)
             };
             let Some(offset) = chosen else { break };
+
             self.retries_next = !self.retries_next;
             taken.push(self.hand_out(offset, terms));
         }
@@ -292,36 +294,35 @@ impl Queue {
         (is_due && !self.is_full()).then_some(*offset)
     }
 
+    /// Reserves a job for a worker under a new delivery number.
     fn hand_out(&mut self, offset: Offset, terms: &mut Terms<'_>) -> Handed {
-        let Terms {
-            now, ack_wait_ms, ..
-        } = *terms;
-        self.deliveries = self.deliveries.max(*terms.deliveries) + 1;
-        *terms.deliveries = self.deliveries;
-        self.first_delivery.get_or_insert(self.deliveries);
-        let (delivery, state) = (
-            self.deliveries,
-            State::Out {
-                until: now + ack_wait_ms,
-            },
-        );
+        let delivery = self.deliveries.max(*terms.deliveries) + 1;
+        self.deliveries = delivery;
+        *terms.deliveries = delivery;
+        self.first_delivery.get_or_insert(delivery);
+
+        // A new job starts as if it had been released, so that one path serves all deliveries.
         let key = self.take_free(offset);
-        let new = || Open {
+        let open = self.open.entry(offset).or_insert_with(|| Open {
             key,
             untried: true,
-            ..Open::new(delivery, 0, State::Waiting { until: now })
-        };
-        let open = self.open.entry(offset).or_insert_with(new);
-        match (std::mem::take(&mut open.untried), open.alone) {
-            (true, _) => {}
-            (false, true) => self.counted.silent += 1,
-            (false, false) => self.counted.failed += 1,
+            ..Open::new(delivery, 0, State::Waiting { until: terms.now })
+        });
+
+        let is_redelivery = !std::mem::take(&mut open.untried);
+        if is_redelivery && open.alone {
+            self.counted.silent += 1;
+        } else if is_redelivery {
+            self.counted.failed += 1;
         }
+
         open.delivery = delivery;
         open.attempt += 1;
-        open.granted_ms = ack_wait_ms;
+        open.granted_ms = terms.ack_wait_ms;
         let attempt = open.attempt;
-        self.set(offset, state);
+
+        let until = terms.now + terms.ack_wait_ms;
+        self.set(offset, State::Out { until });
         Handed {
             offset,
             delivery,
@@ -334,6 +335,7 @@ impl Queue {
         let Some(open) = self.open.get_mut(&offset) else {
             return;
         };
+
         self.again.remove(&offset);
         self.alone.remove(&offset);
         self.times.remove(&(open.state.until(), offset));
@@ -349,10 +351,12 @@ impl Queue {
         let Some(open) = self.open.remove(&offset) else {
             return;
         };
+
         self.again.remove(&offset);
         self.alone.remove(&offset);
         self.times.remove(&(open.state.until(), offset));
         self.in_flight -= usize::from(open.state.is_out());
+
         self.finish(offset, offset + 1);
         self.release(open.key);
     }
@@ -373,11 +377,13 @@ impl Queue {
 
     /// Marks a range as finished without logging the change. Returns whether any of it was
     /// unfinished before.
-    fn finish_quietly(&mut self, from: Offset, end: Offset) -> bool {
-        let (mut from, mut end) = (from.max(self.floor), end);
+    fn finish_quietly(&mut self, from: Offset, mut end: Offset) -> bool {
+        let mut from = from.max(self.floor);
         if from >= end {
             return false;
         }
+
+        // Merge with the range that reaches `from`, and then with all ranges up to `end`.
         if let Some((start, last)) = self.done.range(..=from).next_back()
             && *last >= from
         {
@@ -395,6 +401,7 @@ impl Queue {
             self.done.remove(&start);
             end = end.max(last);
         }
+
         if from == self.floor {
             self.floor = end;
         } else {

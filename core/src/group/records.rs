@@ -251,7 +251,9 @@ pub(super) fn of_ended(
 
 /// Returns the record of a queue's changes, or the tombstone that deletes the whole queue.
 pub(super) fn of_queue(
-    (group, topic, partition): (&GroupId, TopicId, u32),
+    group: &GroupId,
+    topic: TopicId,
+    partition: u32,
     changes: Option<&Changes>,
 ) -> Record {
     let key = format!("q/{}/{}/{partition}", group.as_str(), topic.0);
@@ -262,10 +264,7 @@ pub(super) fn of_queue(
 }
 
 /// Returns the record of a group's settings for a topic, or its tombstone.
-pub(super) fn of_settings(
-    (group, topic): (&GroupId, TopicId),
-    settings: Option<&Settings>,
-) -> Record {
+pub(super) fn of_settings(group: &GroupId, topic: TopicId, settings: Option<&Settings>) -> Record {
     let key = format!("s/{}/{}", group.as_str(), topic.0);
     (
         key.into_bytes(),
@@ -339,9 +338,9 @@ mod tests {
             let member = ConsumerId::try_from(group.as_str()).unwrap();
             prop_assert_eq!(Key::parse(&of_member(&group, &member, None::<&()>).0), Some(Key::Member(group.clone(), member)));
             let topic = TopicId(Uuid::from_u128(topic));
-            let queue = of_queue((&group, topic, partition), None).0;
+            let queue = of_queue(&group, topic, partition, None).0;
             prop_assert_eq!(Key::parse(&queue), Some(Key::Queue(group.clone(), topic, partition)));
-            let settings = of_settings((&group, topic), None).0;
+            let settings = of_settings(&group, topic, None).0;
             prop_assert_eq!(Key::parse(&settings), Some(Key::Settings(group, topic)));
         }
     }

@@ -156,7 +156,8 @@ pub(super) enum Change {
 }
 
 /// The marks would exceed [`REDRIVE_RANGES_MAX`].
-pub(super) struct TooManyRanges;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooManyRanges;
 
 impl Ledger {
     /// Returns the response to an operation, and the change that must be applied and committed
@@ -194,6 +195,7 @@ impl Ledger {
             .iter()
             .map(|&(start, end)| (start, end, below(end).saturating_sub(below(start))))
             .collect();
+
         let after = marks.with(&spans);
         if after == marks {
             return (Outcome::Unneeded, None);
@@ -201,6 +203,8 @@ impl Ledger {
         if !self.has_space(&marks, &after) {
             return (Outcome::TooManyRanges, None);
         }
+
+        // A dead letter may have been written twice, so copy each job only once.
         let mut jobs: BTreeSet<u64> = new.iter().map(|one| one.job).collect();
         for job in &self.recent {
             jobs.remove(job);
@@ -209,6 +213,8 @@ impl Ledger {
         if new.is_empty() {
             return (Outcome::Unneeded, Some(Change::Mark(plan.partition, spans)));
         }
+
+        // Each batch needs an epoch of its own. If too few are left, switch to a new producer id.
         let has_epochs = |(_, last): &(Uuid, u16)| usize::from(u16::MAX - last) >= new.len();
         let (producer, last_epoch) = self.producer.filter(has_epochs).unwrap_or((plan.id, 0));
         let intent = Intent {
@@ -249,7 +255,8 @@ impl Ledger {
     /// Returns whether a partition's marks can change from `before` to `after` without exceeding
     /// the limit on ranges.
     fn has_space(&self, before: &Marks, after: &Marks) -> bool {
-        let (before, after) = (before.spans().len(), after.spans().len());
+        let before = before.spans().len();
+        let after = after.spans().len();
         let total: usize = self.marks.values().map(|marks| marks.spans().len()).sum();
         after <= before || total + after - before <= REDRIVE_RANGES_MAX
     }

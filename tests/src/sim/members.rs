@@ -9,8 +9,11 @@ use super::checks::groups::GroupChecks;
 use super::checks::{Checked, ensure};
 use super::world::{Flow, World};
 use pubsub_core::control::Ticket;
-use pubsub_core::group::kafka::Annotation;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
+use pubsub_core::group::kafka::{Annotation, Assigned};
+use pubsub_core::group::requests::{self, Decoder};
+use pubsub_core::group::{
+    CommitOffset, GroupError, GroupReply, GroupRequest, Held, JoinTopic, Joined, Reader,
+};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::limits::GROUP_SESSION_MS;
@@ -53,6 +56,7 @@ struct Member {
 enum Asked {
     Join {
         topic: TopicId,
+        decoder: Decoder<Joined>,
     },
     Commit {
         member_epoch: u64,
@@ -60,7 +64,7 @@ enum Asked {
         offset: i64,
     },
     Leave,
-    Heartbeat,
+    Heartbeat(Decoder<Assigned>),
 }
 
 /// A request that has no response yet.
@@ -249,7 +253,7 @@ impl World {
                 .map(|at| at.partition)
                 .collect(),
         );
-        let request = GroupRequest::Join {
+        let request = requests::join(JoinTopic {
             reader: Reader::Group(group()),
             consumer: Some(consumer(&member.name)),
             topic,
@@ -265,10 +269,11 @@ impl World {
             instance: None,
             session_ms: None,
             profile: None,
-        };
-        let ticket = self.note_ask(which, Asked::Join { topic });
+        });
+        let decoder = request.decoder;
+        let ticket = self.note_ask(which, Asked::Join { topic, decoder });
         self.members.list[which].waiting = Some((ticket.0, self.now));
-        self.send_to_coordinator(0, ticket, request);
+        self.send_to_coordinator(0, ticket, request.envelope);
     }
 
     fn note_ask(&mut self, which: usize, what: Asked) -> Ticket {
@@ -361,7 +366,7 @@ impl World {
             .ok()?
             .checked_sub(1)
             .filter(|offset| *offset >= 0)?;
-        let request = GroupRequest::Commit {
+        let request = requests::commit(CommitOffset {
             reader: Reader::Group(group()),
             consumer: Some(consumer(&name)),
             topic: partition.topic,
@@ -372,7 +377,7 @@ impl World {
             instance: None,
             annotation: member.is_subscriber.then(Annotation::default),
             transaction: None,
-        };
+        });
         let ticket = self.note_ask(
             which,
             Asked::Commit {
@@ -381,7 +386,7 @@ impl World {
                 offset,
             },
         );
-        Some((ticket, request))
+        Some((ticket, request.envelope))
     }
 
     /// A consumer's process exits, possibly with its last commit still in flight. A consumer with a
@@ -407,18 +412,10 @@ impl World {
             return;
         }
         let member = &self.members.list[which];
-        let (name, member_epoch) = (
-            consumer(&member.name),
-            member.epochs.values().max().copied(),
-        );
-        let request = GroupRequest::Leave {
-            group: group(),
-            consumer: name,
-            topic: None,
-            member_epoch,
-        };
+        let member_epoch = member.epochs.values().max().copied();
+        let request = requests::leave(group(), consumer(&member.name), None, member_epoch);
         let ticket = self.note_ask(which, Asked::Leave);
-        self.send_to_coordinator(0, ticket, request);
+        self.send_to_coordinator(0, ticket, request.envelope);
         self.members.list[which] = self.members.born();
     }
 
@@ -444,13 +441,13 @@ impl World {
         let which = members.list.iter().position(current);
         if let Some(which) = which {
             members.list[which].waiting = None;
-            if matches!(ask.what, Asked::Heartbeat) {
-                return self.subscriber_answered(which, &ask, result);
+            if let Asked::Heartbeat(decoder) = ask.what {
+                return self.subscriber_answered(which, &ask, decoder.decode(result));
             }
         }
         match (&ask.what, result) {
             (
-                Asked::Join { topic }
+                Asked::Join { topic, .. }
                 | Asked::Commit {
                     partition: TopicPartition { topic, .. },
                     ..
@@ -465,14 +462,15 @@ impl World {
                     member.rests_until = 0;
                 }
             }
-            (
-                &Asked::Join { topic },
-                Ok(GroupReply::Joined {
+            (&Asked::Join { topic, decoder }, result) => {
+                let Ok(Joined {
                     member_epoch,
                     partitions,
                     ..
-                }),
-            ) => {
+                }) = decoder.decode(result)
+                else {
+                    return Ok(());
+                };
                 let place = |(partition, position)| (TopicPartition { topic, partition }, position);
                 let partitions: BTreeMap<_, _> = partitions.into_iter().map(place).collect();
                 for (no, position) in &partitions {
@@ -520,7 +518,7 @@ impl World {
                         .insert(partition.topic, ask.sent + LEASE_MS);
                 }
             }
-            (Asked::Join { .. } | Asked::Leave | Asked::Heartbeat, Ok(_)) | (_, Err(_)) => {}
+            (Asked::Leave | Asked::Heartbeat(_), Ok(_)) | (_, Err(_)) => {}
         }
         Ok(())
     }

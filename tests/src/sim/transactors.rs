@@ -14,10 +14,9 @@ use crate::kafka::batch::{Producer, Record, encode_in_transaction};
 use delivery::{Purpose, Writer};
 use pubsub_core::control::Ticket;
 use pubsub_core::group::kafka::Annotation;
-use pubsub_core::group::transactions::{
-    InTransaction, Operation, Outcome, Participants, TransactionError,
-};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
+use pubsub_core::group::requests::{self, Request};
+use pubsub_core::group::transactions::{InTransaction, Participants, TransactionError};
+use pubsub_core::group::{CommitOffset, GroupError, GroupReply, Reader};
 use pubsub_core::ids::{GroupId, TopicId, TopicPartition};
 use pubsub_core::partition::{AppendError, Role};
 use pubsub_core::record::Batch;
@@ -231,14 +230,21 @@ impl World {
             ref stage,
             ..
         } = self.transactors.list[&life];
-        let (stage, purpose) = (stage.clone(), Purpose::Step { life, step });
-        let operation = match (stage, producer) {
+        let stage = stage.clone();
+        let id = id_of(name);
+        let purpose = |decoder| Purpose::Step {
+            life,
+            step,
+            decoder,
+        };
+
+        let request = match (stage, producer) {
             (Stage::Gone, _) => return,
-            (Stage::Init, current) | (_, current @ None) => Operation::Init {
-                timeout_ms: self.rng.between(TIMEOUT_MS),
-                current,
-                random_id: self.rng.bits() >> 1,
-            },
+            (Stage::Init, current) | (_, current @ None) => {
+                let timeout_ms = self.rng.between(TIMEOUT_MS);
+                let random_id = self.rng.bits() >> 1;
+                requests::init_producer(id, timeout_ms, current, random_id)
+            }
             (Stage::Ready, Some(producer)) => {
                 self.plan_transaction(life, producer);
                 return self.transactor_sends(life);
@@ -269,39 +275,30 @@ impl World {
                 };
                 if is_added {
                     let check = if raises_epoch {
-                        Operation::Add
+                        requests::add_participants
                     } else {
-                        Operation::Verify
+                        requests::verify_participants
                     };
                     return self.send_write(
                         life,
                         step,
                         index,
                         write,
-                        check(producer, participants),
+                        check(id, producer, participants),
                     );
                 }
-                Operation::Add(producer, participants)
+                let add = requests::add_participants(id, producer, participants);
+                return self.send_to_groups(purpose(None), add.envelope);
             }
             (Stage::Ending { index, commits, .. }, Some(producer)) => {
                 let transaction = &mut self.transactors.checks.all[index];
                 if transaction.asked.replace(commits).is_none() {
                     transaction.is_fenced = producer.epoch < self.transactors.epochs[name];
                 }
-                Operation::End {
-                    producer,
-                    commits,
-                    raises_epoch,
-                }
+                requests::end_transaction(id, producer, commits, raises_epoch)
             }
         };
-        self.send_to_groups(
-            purpose,
-            GroupRequest::Transaction {
-                id: id_of(name),
-                operation,
-            },
-        );
+        self.send_to_groups(purpose(Some(request.decoder)), request.envelope);
     }
 
     fn plan_transaction(&mut self, life: u64, producer: ProducerEpoch) {
@@ -361,9 +358,9 @@ impl World {
         step: u64,
         index: usize,
         write: Write,
-        operation: Operation,
+        verify: Request<TransactionNumber>,
     ) {
-        let Transaction { name, producer, .. } = self.transactors.checks.all[index];
+        let Transaction { producer, .. } = self.transactors.checks.all[index];
         if let Write::Records(partition, batch) = &write {
             let view = self
                 .believed_leader(*partition)
@@ -382,14 +379,9 @@ impl World {
             step,
             index,
             write,
+            decoder: verify.decoder,
         };
-        self.send_to_groups(
-            purpose,
-            GroupRequest::Transaction {
-                id: id_of(name),
-                operation,
-            },
-        );
+        self.send_to_groups(purpose, verify.envelope);
     }
 
     /// Forwards a write that the coordinator has verified, whether or not its producer still waits
@@ -407,7 +399,7 @@ impl World {
                 self.send_to_leader(purpose, partition, batch.verified(number), Some(number))
             }
             Write::Offset(partition) => {
-                let request = GroupRequest::Commit {
+                let request = requests::commit(CommitOffset {
                     reader: Reader::Group(group_of(name)),
                     consumer: None,
                     topic: self.transactors.partitions[0].topic,
@@ -421,8 +413,8 @@ impl World {
                         producer_id: producer.id,
                         number,
                     }),
-                };
-                self.send_to_groups(purpose, request);
+                });
+                self.send_to_groups(purpose, request.envelope);
             }
         }
     }
@@ -436,18 +428,29 @@ impl World {
         let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else {
             return Ok(());
         };
-        let outcome = match result {
-            Ok(GroupReply::Transaction { outcome }) => Some(outcome),
-            _ => None,
-        };
         match (purpose, result) {
-            (Purpose::Described { name, known }, _) => {
-                return self.offsets_read(name, &known, result);
+            (
+                Purpose::Described {
+                    name,
+                    known,
+                    decoder,
+                },
+                _,
+            ) => {
+                return self.offsets_read(name, &known, decoder.decode(result.clone()));
             }
             (Purpose::Marker { writer, place }, Ok(_)) => self.marker_written(writer, &place),
             (Purpose::Written { life, step }, Ok(_)) => self.write_acknowledged(life, step),
-            (Purpose::Step { life, step }, Ok(_)) => {
-                return self.step_acknowledged(life, step, outcome);
+            (
+                Purpose::Step {
+                    life,
+                    step,
+                    decoder,
+                },
+                Ok(_),
+            ) => {
+                let issued = decoder.and_then(|decoder| decoder.decode(result.clone()).ok());
+                return self.step_acknowledged(life, step, issued);
             }
             (
                 Purpose::Verified {
@@ -455,17 +458,18 @@ impl World {
                     step,
                     index,
                     write,
+                    decoder,
                 },
                 Ok(_),
             ) => {
-                if let (Some(Outcome::Member(number)), false) =
-                    (outcome, self.is_overtaken(life, step))
+                if let Ok(number) = decoder.decode(result.clone())
+                    && !self.is_overtaken(life, step)
                 {
-                    self.send_verified(Purpose::Written { life, step }, index, write, *number);
+                    self.send_verified(Purpose::Written { life, step }, index, write, number);
                 }
             }
             (
-                Purpose::Step { life, step }
+                Purpose::Step { life, step, .. }
                 | Purpose::Written { life, step }
                 | Purpose::Verified { life, step, .. },
                 Err(GroupError::Transaction { cause }),
@@ -496,12 +500,17 @@ impl World {
         }
     }
 
-    fn step_acknowledged(&mut self, life: u64, step: u64, outcome: Option<&Outcome>) -> Checked {
+    fn step_acknowledged(
+        &mut self,
+        life: u64,
+        step: u64,
+        issued: Option<ProducerEpoch>,
+    ) -> Checked {
         let all = &mut self.transactors;
         let transactor = all.list.get_mut(&life).expect("producers stay listed");
-        if let Some(Outcome::Producer(given)) = outcome {
+        if let Some(given) = issued {
             all.epochs[transactor.name] = given.epoch.max(all.epochs[transactor.name]);
-            if transactor.step == step && transactor.producer.replace(*given) != Some(*given) {
+            if transactor.step == step && transactor.producer.replace(given) != Some(given) {
                 transactor.sequences.clear();
             }
         }

@@ -9,10 +9,11 @@ use super::coordinators::GroupInput;
 use super::world::{Flow, Happening, World};
 use pubsub_core::control::Ticket;
 use pubsub_core::group::coordinator::{Action, Input};
+use pubsub_core::group::requests::{self, Decoder};
 use pubsub_core::group::work::{
     DeadLetterOutcome, Found, Peek, Receipt, Take, Verdicts, WorkRequest, Worked,
 };
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::{GroupError, GroupReply};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicId};
 use pubsub_core::invariants::Invariant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +43,7 @@ enum Asked {
 #[derive(Debug, Default)]
 pub struct Workers {
     keys: Vec<Option<u64>>,
-    asks: BTreeMap<u64, Asked>,
+    asks: BTreeMap<u64, (Asked, Decoder<Worked>)>,
     held: Vec<Receipt>,
     /// Records that the coordinator has confirmed as finished.
     finished: BTreeSet<Offset>,
@@ -119,14 +120,13 @@ impl World {
                 records_max: 1 + u32::try_from(self.rng.below(4)).unwrap_or_default(),
                 wait_ms: 1_000,
             };
-            self.workers
-                .asks
-                .insert(ticket.0, Asked::Take(self.workers.ended()));
-            return self.tell_coordinator(ticket, Verdicts::default(), Some(take));
+            let asked = Asked::Take(self.workers.ended());
+            return self.tell_coordinator(ticket, asked, Verdicts::default(), Some(take));
         }
         let index = usize::try_from(self.rng.below(count)).unwrap_or_default();
         let receipt = self.workers.held.swap_remove(index);
-        let (mut verdicts, mut asked) = (Verdicts::default(), Asked::Other);
+        let mut verdicts = Verdicts::default();
+        let mut asked = Asked::Other;
         match self.rng.below(20) {
             0 => verdicts.dead.push(receipt),
             1..=3 if self.workers.fallible => verdicts.retry.push(receipt),
@@ -138,20 +138,26 @@ impl World {
                 asked = Asked::Done(receipt);
             }
         }
-        self.workers.asks.insert(ticket.0, asked);
-        self.tell_coordinator(ticket, verdicts, None);
+        self.tell_coordinator(ticket, asked, verdicts, None);
     }
 
-    fn tell_coordinator(&mut self, ticket: Ticket, verdicts: Verdicts, take: Option<Take>) {
+    fn tell_coordinator(
+        &mut self,
+        ticket: Ticket,
+        asked: Asked,
+        verdicts: Verdicts,
+        take: Option<Take>,
+    ) {
         let group = GroupId::try_from("workers").expect("a valid name");
-        let request = WorkRequest {
+        let request = requests::work(WorkRequest {
             group,
             topic: TOPIC,
             partitions: 1,
             verdicts,
             take,
-        };
-        self.send_to_coordinator(0, ticket, GroupRequest::Work(request));
+        });
+        self.workers.asks.insert(ticket.0, (asked, request.decoder));
+        self.send_to_coordinator(0, ticket, request.envelope);
     }
 
     /// Handles a coordinator's response, if it is for a worker.
@@ -163,15 +169,15 @@ impl World {
         ticket: Ticket,
         result: &Result<GroupReply, GroupError>,
     ) -> Checked {
-        let Some(asked) = self.workers.asks.remove(&ticket.0) else {
+        let Some((asked, decoder)) = self.workers.asks.remove(&ticket.0) else {
             return Ok(());
         };
-        let Ok(GroupReply::Worked(worked)) = result else {
+        let Ok(worked) = decoder.decode(result.clone()) else {
             return Ok(());
         };
         match asked {
             Asked::Take(ended) => {
-                self.workers.given(worked, &ended)?;
+                self.workers.given(&worked, &ended)?;
                 self.workers
                     .held
                     .extend(worked.taken.iter().map(|(receipt, _)| *receipt));

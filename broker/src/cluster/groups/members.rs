@@ -8,7 +8,7 @@ use pubsub_core::control::Ticket;
 use pubsub_core::group::classic::{
     self, Action, Assignment, Input, MemberError, MemberId, Reply, Request,
 };
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::INBOX_MAX;
 use std::collections::HashMap;
@@ -78,8 +78,12 @@ impl Members {
 }
 
 async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
-    let (mut members, started) = (classic::Members::default(), Instant::now());
-    let (mut waiting, mut calls, mut tickets) = (HashMap::new(), FuturesUnordered::new(), 0);
+    let mut members = classic::Members::default();
+    let started = Instant::now();
+    let mut waiting = HashMap::new();
+    let mut calls = FuturesUnordered::new();
+    let mut tickets = 0;
+
     loop {
         // Errors from sending a reply are ignored. They only mean that the client has disconnected.
         let (input, forward) = tokio::select! {
@@ -106,6 +110,7 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
                 Action::Ask(call, request) => {
                     let broker = &broker;
                     calls.push(async move {
+                        let request = requests::Request::from(request);
                         Input::Response(call, ask_with(broker, request, forward).await)
                     });
                 }
@@ -118,19 +123,22 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
 }
 
 /// Sends a request to its coordinator, and gives up in time for a Kafka client to retry.
-pub(crate) async fn ask(broker: &Broker, request: GroupRequest) -> Result<GroupReply, GroupError> {
+pub(crate) async fn ask<R>(
+    broker: &Broker,
+    request: requests::Request<R>,
+) -> Result<R, GroupError> {
     broker.group(request, Instant::now() + TIMEOUT).await
 }
 
 /// Like [`ask`], but if `forward` is false, only a coordinator on this broker serves the request.
-pub(crate) async fn ask_with(
+pub(crate) async fn ask_with<R>(
     broker: &Broker,
-    request: GroupRequest,
+    request: requests::Request<R>,
     forward: bool,
-) -> Result<GroupReply, GroupError> {
+) -> Result<R, GroupError> {
     if forward {
         return ask(broker, request).await;
     }
-    let asked = tokio::time::timeout(TIMEOUT, broker.inner.groups.here(request)).await;
+    let asked = tokio::time::timeout(TIMEOUT, broker.inner.groups.ask_locally(request)).await;
     asked.unwrap_or(Err(GroupError::Unavailable))
 }

@@ -14,6 +14,7 @@ use pubsub_core::partition::Role;
 use pubsub_core::record::{Batch, Record};
 use pubsub_core::wire::link::Kind;
 use serde_json::{Map, Value};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ impl PeekClient {
         if leader == self.me {
             return found_here(&self.replicas, &self.store, Some(image), peek).await;
         }
+
         let body = Bytes::from(serde_json::to_vec(peek).expect("plain data"));
         let within = Duration::from_millis(peek.wait_ms) + GRACE;
         let answer = self
@@ -61,11 +63,16 @@ pub(crate) async fn found_here(
     let topic = image?.topics.get(&peek.place.topic)?.name.clone();
     let until = Instant::now() + Duration::from_millis(peek.wait_ms);
     let mut view = replicas.view(peek.place)?;
+
     loop {
-        let seen =
-            Some(view.borrow_and_update().clone()).filter(|seen| seen.role == Role::Leader)?;
-        let (log_start, end, last_stable) =
-            (seen.log_start, seen.visible_end(), seen.last_stable());
+        let seen = view.borrow_and_update().clone();
+        if seen.role != Role::Leader {
+            return None;
+        }
+
+        let log_start = seen.log_start;
+        let end = seen.visible_end();
+        let last_stable = seen.last_stable();
         let from = peek.from.max(log_start);
         if from < end {
             // Thousands of groups may peek at once, so each read needs a permit. If no permit
@@ -77,25 +84,27 @@ pub(crate) async fn found_here(
                 .read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES)
                 .await
                 .ok()?;
+
             // Read the log start again. Records that retention deleted during the read must not be
             // mistaken for records that the filter excluded.
-            let (log_start, leader_epoch) = {
-                let now = view.borrow();
-                (now.log_start, now.leader_epoch)
-            };
-            if batches.is_empty() && leader_epoch != seen.leader_epoch {
+            let current = view.borrow().clone();
+            if batches.is_empty() && current.leader_epoch != seen.leader_epoch {
                 // The leader epoch changed during the read, so the log may have been truncated.
                 return None;
             }
+
             let mut found = Found {
-                log_start,
-                ..wanted(&batches, (from, end), peek, &topic)
+                log_start: current.log_start,
+                ..scan(&batches, from..end, peek, &topic)
             };
+            // After the last visible record, only markers and aborted records are left to skip.
             if !found.more || batches.is_empty() {
-                (found.next, found.more) = (last_stable, false);
+                found.next = last_stable;
+                found.more = false;
             }
             return Some(found);
         }
+
         if from < last_stable {
             // Only transaction markers and aborted records remain here, so advance the queue past
             // them now. Otherwise they would be counted as lost jobs when they are deleted.
@@ -105,6 +114,7 @@ pub(crate) async fn found_here(
                 ..Found::default()
             });
         }
+
         let changed = tokio::time::timeout_at(until, view.changed()).await;
         match changed {
             Ok(Ok(())) => {}
@@ -120,25 +130,23 @@ pub(crate) async fn found_here(
     }
 }
 
-fn wanted(
-    batches: &[Batch],
-    (from, end): (Offset, Offset),
-    peek: &Peek,
-    topic: &TopicName,
-) -> Found {
+/// Sorts the records at `offsets` into the group's jobs and the records that it skips.
+fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicName) -> Found {
     let mut found = Found {
-        next: from,
+        next: offsets.start,
         ..Found::default()
     };
+
     for batch in batches {
         for record in batch
             .records()
-            .filter(|record| (from..end).contains(&record.offset))
+            .filter(|record| offsets.contains(&record.offset))
         {
             if found.records.len() >= WORK_PEEK_RECORDS {
                 found.more = true;
                 return found;
             }
+
             found.next = record.offset + 1;
             let published_ms = u64::try_from(record.timestamp_ms).unwrap_or_default();
             if found
@@ -148,6 +156,7 @@ fn wanted(
             {
                 found.times.push((record.offset, published_ms));
             }
+
             let headers = headers(&record, &peek.filter);
             if peek.dead_letters.is_own()
                 && is_for_another_group(&headers, topic, &peek.dead_letters_of, &peek.group)
@@ -161,9 +170,9 @@ fn wanted(
                 extend(&mut found.filtered, record.offset);
             }
         }
-        found.next = batch.end_offset().min(end);
+        found.next = batch.end_offset().min(offsets.end);
     }
-    found.more = found.next < end;
+    found.more = found.next < offsets.end;
     found
 }
 
@@ -237,7 +246,7 @@ mod tests {
         };
         let peek = serde_json::json!({"place": place, "from": 10, "wait_ms": 0, "group": "mailers", "filter": filter});
         let peek = serde_json::from_value(peek).unwrap();
-        let found = wanted(&[batch], (10, 16), &peek, &"orders".try_into().unwrap());
+        let found = scan(&[batch], 10..16, &peek, &"orders".try_into().unwrap());
         assert_eq!(found.skipped_dead_letters, [(14, 15)]);
         assert_eq!((found.next, found.more), (16, false));
         found

@@ -377,6 +377,7 @@ impl GroupsTask {
         {
             return refuse(reply);
         }
+
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
         self.replies.insert(ticket, reply);
@@ -453,15 +454,20 @@ impl GroupsTask {
         records: &[Record],
         snapshot: &[Record],
     ) {
-        let (before, behind) = (batches_of(records), batches_of(snapshot));
-        let (at, pausable) = (self.topic_partition(partition), self.pausable(partition));
+        let records = batches_of(records);
+        let snapshot = batches_of(snapshot);
+        let at = self.topic_partition(partition);
+        let pausable = self.pausable(partition);
         let replicas = self.replicas.clone();
+
         self.spawn(async move {
             // Enter the gate, so that a handover waits until the responses are sent. Otherwise jobs
             // could be reserved without any worker receiving them.
             let in_flight =
                 OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch)))
                     .await;
+
+            // Returns the offset of the first batch, if any, or `None` if the outcome is unknown.
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
@@ -480,8 +486,10 @@ impl GroupsTask {
                 }
                 Some(first)
             };
-            let snapshot_at = match append(before).await {
-                Some(_) => append(behind).await,
+
+            // The snapshot includes the effect of the records, so it must come after them.
+            let snapshot_at = match append(records).await {
+                Some(_) => append(snapshot).await,
                 None => None,
             };
             let settled = Input::Settled {
@@ -496,12 +504,8 @@ impl GroupsTask {
         let peeks = self.peeks.clone();
         self.spawn(async move {
             let found = peeks.find(&peek).await;
-            ToGroups::Finished(
-                partition,
-                leader_epoch,
-                Box::new(Input::Peeked { peek, found }),
-                None,
-            )
+            let peeked = Input::Peeked { peek, found };
+            ToGroups::Finished(partition, leader_epoch, Box::new(peeked), None)
         });
     }
 
@@ -514,26 +518,21 @@ impl GroupsTask {
         let dead_letter_jobs = self.dead_letter_jobs.clone();
         self.spawn(async move {
             let (reply, outcome) = oneshot::channel();
-            let sent = dead_letter_jobs
-                .send(DeadLetterJob {
-                    dead_letter: dead_letter.clone(),
-                    reply,
-                })
-                .await;
-            let outcome = if sent.is_ok() {
-                outcome.await.unwrap_or(DeadLetterOutcome::Later)
-            } else {
-                DeadLetterOutcome::Later
+            let job = DeadLetterJob {
+                dead_letter: dead_letter.clone(),
+                reply,
             };
-            ToGroups::Finished(
-                partition,
-                leader_epoch,
-                Box::new(Input::DeadLetterWritten {
-                    dead_letter,
-                    outcome,
-                }),
-                None,
-            )
+            // Without an outcome from the dead-letter task, the job stays open and is retried.
+            let outcome = match dead_letter_jobs.send(job).await {
+                Ok(()) => outcome.await.unwrap_or(DeadLetterOutcome::Later),
+                Err(_) => DeadLetterOutcome::Later,
+            };
+
+            let written = Input::DeadLetterWritten {
+                dead_letter,
+                outcome,
+            };
+            ToGroups::Finished(partition, leader_epoch, Box::new(written), None)
         });
     }
 
@@ -544,12 +543,17 @@ impl GroupsTask {
         else {
             return;
         };
+
         let written = Box::new(Input::MarkersWritten {
             id: ending.id.clone(),
             marker: ending.marker,
         });
         let finished = ToGroups::Finished(partition, *leader_epoch, written, None);
-        let (decided, to_self) = (self.decided.clone(), self.to_self.clone());
+        let decided = self.decided.clone();
+        let to_self = self.to_self.clone();
+
+        // When this broker stops coordinating, the cancellation drops `done`, which stops the
+        // marker task. The next coordinator finds the decision in the log, and starts over.
         tokio::spawn(life.token().clone().run_until_cancelled_owned(async move {
             let (reply, done) = oneshot::channel();
             decided.send(Decided { ending, reply }).await.ok()?;

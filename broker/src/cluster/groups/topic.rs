@@ -45,12 +45,15 @@ pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> 
 /// Puts records into as few batches as their number and size allow.
 pub(super) fn batches_of(records: &[Record]) -> Vec<Batch> {
     let mut batches = Vec::new();
-    let (mut batch, mut count, mut bytes) = (BatchBuilder::new(), 0, 0);
+    let mut batch = BatchBuilder::new();
+    let mut count = 0;
+    let mut bytes = 0;
     let built = |batch: BatchBuilder| {
         batch
             .build(0, LeaderEpoch(0), 0)
             .expect("it stays below the limits")
     };
+
     for (key, value) in records {
         let kind = if value.is_some() {
             ValueKind::Bytes
@@ -60,7 +63,8 @@ pub(super) fn batches_of(records: &[Record]) -> Vec<Batch> {
         let value = value.as_deref().unwrap_or_default();
         if count >= BATCH_RECORDS || (count > 0 && bytes + key.len() + value.len() > BATCH_BYTES) {
             batches.push(built(std::mem::take(&mut batch)));
-            (count, bytes) = (0, 0);
+            count = 0;
+            bytes = 0;
         }
         batch.push(Some(key), b"", kind, value);
         count += 1;

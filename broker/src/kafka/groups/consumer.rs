@@ -5,7 +5,7 @@ use super::member_code;
 use crate::service::members::Refused;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
-use pubsub_core::group::kafka::{Heartbeat, Outcome, RANGE, Subscription, UNIFORM};
+use pubsub_core::group::kafka::{self, Heartbeat, RANGE, Subscription, UNIFORM};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -43,7 +43,7 @@ impl Conversation {
                 .consumer_heartbeat(&cx, &group, heartbeat, changed)
                 .await
             {
-                Ok(Outcome::Assigned {
+                Ok(kafka::Assigned {
                     epoch,
                     partitions,
                     is_waiting,
@@ -60,7 +60,6 @@ impl Conversation {
                         partitions,
                     })
                 }
-                Ok(_) => Err(refusal(&GroupError::Unavailable.into())),
                 Err(refused) => Err(refusal(&refused)),
             };
             consumer::assigned(&mut to, result);

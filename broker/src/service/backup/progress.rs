@@ -10,7 +10,8 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable
 use crate::service::redrive::too_many_ranges;
 use pubsub_core::backup::{Progress, ProgressPage, split_cursor};
 use pubsub_core::group::coordinator::Groups;
-use pubsub_core::group::{GroupReply, GroupRequest};
+use pubsub_core::group::redrive::TooManyRanges;
+use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::limits::{GROUPS_TOPIC, LOAD_BYTES_MAX};
 use pubsub_core::peer::Request;
@@ -119,19 +120,11 @@ pub(crate) async fn import(
             .as_ref()
             .map_or("a consumer", GroupId::as_str)
     );
+    let request = requests::import(topic.id, progress);
     let imported = service
-        .group(
-            GroupRequest::Import {
-                topic: topic.id,
-                progress,
-            },
-            Instant::now() + COMMIT_WAIT,
-        )
-        .await;
-    let imported = imported.and_then(|reply| match reply {
-        GroupReply::Redrive { .. } => Err(too_many_ranges()),
-        _ => Ok(()),
-    });
+        .group(request, Instant::now() + COMMIT_WAIT)
+        .await
+        .and_then(|imported| imported.map_err(|TooManyRanges| too_many_ranges()));
     cx.audit("group.import", &resource, imported.as_ref().err());
     imported
 }

@@ -7,7 +7,7 @@ use crate::service::error::{ServiceError, ServiceResult, group as group_error, p
 use crate::service::offsets::parse_start;
 use crate::service::topics::Topic;
 use futures::future::join_all;
-use pubsub_core::group::{GroupDescription, GroupError, GroupRequest};
+use pubsub_core::group::{GroupDescription, GroupError, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetPartition, ResetTo};
@@ -60,10 +60,7 @@ pub(crate) async fn reset(
             let positions = positions
                 .map(|((_, tp), at)| (tp.topic, tp.partition, at.committed))
                 .collect();
-            let change = GroupRequest::Reset {
-                group: group.clone(),
-                positions,
-            };
+            let change = requests::reset(group.clone(), positions);
             service
                 .change_group(cx, "group.reset", &group, change)
                 .await?;

@@ -8,8 +8,8 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, group as group_error};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::kafka::{Operation, Outcome, Summary};
-use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::kafka::Summary;
+use pubsub_core::group::{GroupDescription, GroupError, Listed, requests};
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::GROUP_PARTITIONS;
 use std::collections::BTreeMap;
@@ -33,12 +33,15 @@ impl Service {
         all: bool,
     ) -> Result<Vec<(GroupId, Option<Summary>)>, Refused> {
         self.require_coordinators()?;
-        let listed = match all {
-            true => ask(&self.broker, GroupRequest::List).await?,
-            false => self.broker.inner.groups.here(GroupRequest::List).await?,
-        };
-        let GroupReply::Listed { groups, active } = listed else {
-            return Err(GroupError::Unavailable.into());
+        let Listed { groups, active } = match all {
+            true => ask(&self.broker, requests::list()).await?,
+            false => {
+                self.broker
+                    .inner
+                    .groups
+                    .ask_locally(requests::list())
+                    .await?
+            }
         };
         let mut active: BTreeMap<_, _> = active.into_iter().collect();
         let groups = groups
@@ -60,15 +63,14 @@ impl Service {
         cx.may_describe_group(group)
             .map_err(forbidden_as(Refused::Forbidden))?;
         let group = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
-        let described = ask(&self.broker, GroupRequest::Describe { group, details }).await;
+        let described = ask(&self.broker, requests::describe(group, details)).await;
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
         match described {
-            Ok(GroupReply::Described(mut described)) => {
+            Ok(mut described) => {
                 cx.hide_unseen(&mut described, &image);
                 Ok((Some(described), image))
             }
             Err(GroupError::NotFound) => Ok((None, image)),
-            Ok(_) => Err(GroupError::Unavailable.into()),
             Err(error) => Err(error.into()),
         }
     }
@@ -92,22 +94,21 @@ impl Service {
             self.topic_to_describe(cx, name)?.partition(*partition)
         };
         let places: Vec<_> = partitions.iter().map(place).collect();
-        let operation = Operation::DeleteOffsets(
+        let request = requests::delete_offsets(
+            id,
             places
                 .iter()
                 .flatten()
                 .map(|at| (at.topic, at.partition))
                 .collect(),
         );
-        let outcome = self.send_operation(id, operation).await;
+        let outcome = self.send_operation(request).await;
         cx.audit(
             ACTION,
             group,
             outcome.as_ref().err().map(group_error).as_ref(),
         );
-        let Outcome::InUse(in_use) = outcome? else {
-            return Err(GroupError::Unavailable.into());
-        };
+        let in_use = outcome?;
         let results = places.into_iter().map(|place| match place {
             Ok(at) if in_use.contains(&at.topic) => Err(Refused::Subscribed),
             place => place.map(drop).map_err(Refused::Topic),

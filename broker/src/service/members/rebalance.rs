@@ -4,9 +4,9 @@
 use super::{Member, Refused};
 use crate::service::Service;
 use crate::service::context::Context;
-use pubsub_core::group::GroupError;
-use pubsub_core::group::kafka::{Generation, Join, Opaque, Operation, Outcome, Share};
-use pubsub_core::ids::ConsumerId;
+use pubsub_core::group::kafka::{Generation, Join, Opaque, Share};
+use pubsub_core::group::requests::{self, Request};
+use pubsub_core::ids::{ConsumerId, GroupId};
 use std::time::Duration;
 
 /// The initial and maximum pause between a waiting member's requests to its coordinator. The pause
@@ -26,14 +26,10 @@ impl Service {
         group: &str,
         join: Join,
     ) -> Result<Generation, Refused> {
-        let again = Operation::AwaitJoin(join.profile.id.clone());
-        match self
-            .await_outcome(cx, group, Operation::Join(join), again)
-            .await?
-        {
-            Outcome::Joined(generation) => Ok(generation),
-            _ => Err(GroupError::Unavailable.into()),
-        }
+        let id = join.profile.id.clone();
+        let first = |group| requests::join_to_assign(group, join);
+        let again = |group| requests::await_join(group, id.clone());
+        self.await_reply(cx, group, first, again).await
     }
 
     /// Waits for the leader's assignment, and returns the protocol type, the assignor and the
@@ -58,36 +54,31 @@ impl Service {
             let partitions = topics.into_iter().flat_map(readable).collect();
             Some((ConsumerId::try_from(to).ok()?, Share { bytes, partitions }))
         });
-        let first = Operation::Sync(id.clone(), member.generation, shares.collect());
-        match self
-            .await_outcome(
-                cx,
-                &member.group,
-                first,
-                Operation::Sync(id, member.generation, Vec::new()),
-            )
-            .await?
-        {
-            Outcome::Synced(kind, protocol, share) => Ok((kind, protocol, share)),
-            _ => Err(GroupError::Unavailable.into()),
-        }
+        let shares = shares.collect();
+
+        let first = |group| requests::sync(group, id.clone(), member.generation, shares);
+        let again = |group| requests::sync(group, id.clone(), member.generation, Vec::new());
+        self.await_reply(cx, &member.group, first, again).await
     }
 
-    /// Sends `first`, then repeats `again` while the outcome is pending. Every request checks the
-    /// grant again. The rebalance timeout bounds the wait.
-    async fn await_outcome(
+    /// Sends `first`, then repeats `again` until there is a reply. Every request checks the grant
+    /// again. The rebalance timeout bounds the wait.
+    async fn await_reply<R>(
         &self,
         cx: &Context,
         group: &str,
-        first: Operation,
-        again: Operation,
-    ) -> Result<Outcome, Refused> {
-        let (mut outcome, mut pause) = (self.coordinate(cx, group, first).await?, PAUSES.0);
-        while outcome == Outcome::Pending {
+        first: impl FnOnce(GroupId) -> Request<Option<R>>,
+        again: impl Fn(GroupId) -> Request<Option<R>>,
+    ) -> Result<R, Refused> {
+        let mut reply = self.coordinate(cx, group, first).await?;
+        let mut pause = PAUSES.0;
+        loop {
+            if let Some(reply) = reply {
+                return Ok(reply);
+            }
             tokio::time::sleep(pause).await;
             pause = PAUSES.1.min(pause * 2);
-            outcome = self.coordinate(cx, group, again.clone()).await?;
+            reply = self.coordinate(cx, group, &again).await?;
         }
-        Ok(outcome)
     }
 }

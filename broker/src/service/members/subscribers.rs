@@ -5,8 +5,8 @@ use super::Refused;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::topics::Topic;
-use pubsub_core::group::GroupError;
-use pubsub_core::group::kafka::{Heartbeat, Operation, Outcome, Subscription};
+use pubsub_core::group::kafka::{Assigned, Heartbeat, Subscription};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::TopicId;
 use regex::{Regex, RegexBuilder};
 use std::collections::BTreeMap;
@@ -23,18 +23,12 @@ impl Service {
         group: &str,
         mut heartbeat: Heartbeat,
         changed: (bool, bool),
-    ) -> Result<Outcome, Refused> {
+    ) -> Result<Assigned, Refused> {
         if heartbeat.epoch > 0 && changed != (true, true) {
+            let id = heartbeat.profile.id.clone();
             let stored = self
-                .coordinate(
-                    cx,
-                    group,
-                    Operation::Subscription(heartbeat.profile.id.clone()),
-                )
+                .coordinate(cx, group, |group| requests::subscription(group, id))
                 .await?;
-            let Outcome::Subscription(stored) = stored else {
-                return Err(GroupError::Unavailable.into());
-            };
             let given = heartbeat.subscription;
             heartbeat.subscription = Subscription {
                 names: if changed.0 { given.names } else { stored.names },
@@ -49,8 +43,10 @@ impl Service {
             cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
             heartbeat.topics = self.resolve_subscription(cx, &heartbeat.subscription)?;
         }
-        self.coordinate(cx, group, Operation::ConsumerHeartbeat(heartbeat))
-            .await
+        self.coordinate(cx, group, |group| {
+            requests::consumer_heartbeat(group, heartbeat)
+        })
+        .await
     }
 
     /// Resolves a subscription to topics. A topic listed by name requires a grant. A pattern

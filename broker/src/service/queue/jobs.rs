@@ -47,125 +47,147 @@ const AHEAD_SPAN_MAX: u32 = 8;
 /// since.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Reads the records of the taken jobs. Returns the jobs, the verdicts for the remaining records,
-/// and the lease of the response.
-///
-/// A remaining record is reported as `gone` if it no longer exists, or as `back` (to be
-/// redelivered) if it can't be read now or doesn't fit in the response.
-pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>, Verdicts, Lease) {
-    let mut reserved = None;
+/// The result of reading the records of reserved jobs.
+pub(super) struct ReadJobs {
+    pub(super) jobs: Vec<Job>,
+    /// The remaining jobs. A job is `gone` if its record no longer exists. It goes `back` to the
+    /// queue if its record can't be read now or doesn't fit in the response.
+    pub(super) undelivered: Verdicts,
+    /// The memory that the response may use.
+    pub(super) lease: Lease,
+}
+
+/// A job whose record has not been read yet.
+#[derive(Clone, Copy)]
+struct Reserved {
+    receipt: Receipt,
+    attempt: u32,
+}
+
+/// Reads the records of the taken jobs.
+pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs {
+    let mut reservation = None;
     if !taken.is_empty() {
-        let (memory, batch_bytes) = (
-            &taking.service.memory,
-            taking.topic.entry.config.batch_bytes_max(),
-        );
-        reserved = memory
-            .reserve(
-                taking.cx.connection.as_ref(),
-                batch_bytes,
-                POLL_BYTES_MAX,
-                Instant::now(),
-            )
+        let connection = taking.cx.connection.as_ref();
+        let batch_bytes = taking.topic.entry.config.batch_bytes_max();
+        reservation = taking
+            .service
+            .memory
+            .reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now())
             .await;
     }
     // If no memory could be reserved, `bytes_max` is 0, and all records are returned to the queue.
-    let (lease, bytes_max) = reserved.unwrap_or_default();
+    let (lease, bytes_max) = reservation.unwrap_or_default();
+
+    let mut jobs = Vec::new();
+    let mut undelivered = Verdicts::default();
+    let mut response_bytes = 0;
     let mut page_bytes = 0;
-    let mut partitions: BTreeMap<u32, VecDeque<(Receipt, u32)>> = BTreeMap::new();
-    let mut sorted = taken.to_vec();
-    sorted.sort_unstable();
-    for (receipt, attempt) in sorted {
-        partitions
-            .entry(receipt.partition)
-            .or_default()
-            .push_back((receipt, attempt));
-    }
-    let (mut jobs, mut bytes, mut others) = (Vec::new(), 0, Verdicts::default());
-    for wanted in partitions.values_mut() {
-        while let (Some(first), Some((last, _))) = (wanted.front().copied(), wanted.back().copied())
+    for mut unread in by_partition(taken).into_values() {
+        while response_bytes < bytes_max
+            && let Some(first) = unread.front().copied()
+            && let Some(last) = unread.back().map(|job| job.receipt.offset)
+            && let Some(page) = page(taking, first, last, bytes_max - response_bytes).await
         {
-            if bytes >= bytes_max {
-                break;
-            }
-            let Some(page) = page(taking, first, last.offset, bytes_max - bytes).await else {
-                break;
-            };
-            let before = wanted.len();
             page_bytes += page.bytes();
-            while bytes < bytes_max
-                && let Some((receipt, attempt)) =
-                    wanted.pop_front_if(|(next, _)| next.offset < page.reach.end)
-            {
-                match page.record(receipt.offset) {
-                    Some(record) => {
-                        bytes += ENVELOPE_BYTES
-                            + record.key.map_or(0, <[u8]>::len)
-                            + record.headers.len()
-                            + record.value.len();
-                        jobs.push(Job {
-                            receipt,
-                            attempt,
-                            page: Arc::clone(&page),
-                        });
-                    }
-                    None => others.gone.push(receipt),
-                }
-            }
-            if wanted.len() == before {
+            if first.receipt.offset >= page.reach.end {
                 // This replica does not have the record yet.
                 break;
             }
+
+            while response_bytes < bytes_max
+                && let Some(job) = unread.pop_front_if(|job| job.receipt.offset < page.reach.end)
+            {
+                let Some(record) = page.record(job.receipt.offset) else {
+                    undelivered.gone.push(job.receipt);
+                    continue;
+                };
+                response_bytes += ENVELOPE_BYTES
+                    + record.key.map_or(0, <[u8]>::len)
+                    + record.headers.len()
+                    + record.value.len();
+                jobs.push(Job {
+                    receipt: job.receipt,
+                    attempt: job.attempt,
+                    page: Arc::clone(&page),
+                });
+            }
         }
-        others
+        undelivered
             .back
-            .extend(wanted.drain(..).map(|(receipt, _)| receipt));
+            .extend(unread.iter().map(|job| job.receipt));
     }
+
+    // The jobs keep their whole pages in memory until the response is sent.
     lease.resize(page_bytes);
-    let delivered = bytes - jobs.len() * (ENVELOPE_BYTES - FRAME_BYTES);
-    taking.service.charge(
-        &taking.cx,
-        taking.topic.name.as_str(),
-        Rate::Read,
-        delivered,
-    );
-    (jobs, others, lease)
+
+    // The quota counts records at their stored size, without the envelope of the response.
+    let stored_bytes = response_bytes - jobs.len() * (ENVELOPE_BYTES - FRAME_BYTES);
+    let topic = taking.topic.name.as_str();
+    taking
+        .service
+        .charge(&taking.cx, topic, Rate::Read, stored_bytes);
+
+    ReadJobs {
+        jobs,
+        undelivered,
+        lease,
+    }
 }
 
-/// Returns a page that covers the record `first`, from the cache if possible. A page that has to be
-/// read may extend beyond the requested records.
+/// Groups jobs by partition, in offset order, so that one page can serve several of them.
+fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
+    let mut sorted = taken.to_vec();
+    sorted.sort_unstable();
+
+    let mut partitions: BTreeMap<u32, VecDeque<Reserved>> = BTreeMap::new();
+    for (receipt, attempt) in sorted {
+        let jobs = partitions.entry(receipt.partition).or_default();
+        jobs.push_back(Reserved { receipt, attempt });
+    }
+    partitions
+}
+
+/// Returns a page that covers the record of `job`, from the cache if possible. A page that has to
+/// be read may extend beyond `last`, the highest offset that the worker needs.
 async fn page(
     taking: &Taking,
-    (first, attempt): (Receipt, u32),
+    job: Reserved,
     last: Offset,
     bytes_max: usize,
 ) -> Option<Arc<Indexed>> {
+    let first = job.receipt;
     let place = TopicPartition {
         topic: taking.topic.id,
         partition: first.partition,
     };
+
     let cached = taking.service.current_page(place, first.offset);
     if let Some(page) =
-        cached.filter(|page| attempt <= 1 || page.read_at.elapsed() < REDELIVERED_PAGE_AGE_MAX)
+        cached.filter(|page| job.attempt <= 1 || page.read_at.elapsed() < REDELIVERED_PAGE_AGE_MAX)
     {
         return Some(page);
     }
+
     let span = u32::try_from(last - first.offset)
         .unwrap_or(u32::MAX)
         .saturating_add(1);
-    let (records_max, bytes_max) = match span {
-        ..AHEAD_SPAN_MAX => (AHEAD_RECORDS, AHEAD_BYTES),
-        _ => (span.min(POLL_RECORDS_MAX), bytes_max),
-    };
-    let reading = Reading {
+    let mut reading = Reading {
         newest: false,
-        records_max,
+        records_max: span.min(POLL_RECORDS_MAX),
         bytes_max,
         ..Reading::of(&taking.service, &taking.topic, &taking.cx)
     };
+    if span < AHEAD_SPAN_MAX {
+        reading.records_max = AHEAD_RECORDS;
+        reading.bytes_max = AHEAD_BYTES;
+    }
     let cursor = Cursor::new(place, first.offset);
     let page = Arc::new(Indexed::from(
         reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?,
     ));
+
+    // Only a page with records beyond these jobs is useful to other workers.
     if page.reach.end > last.saturating_add(1) {
         taking.service.pages.keep(place, &page);
     }

@@ -2,10 +2,10 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
-use crate::service::error::{ServiceError, ServiceResult, group as group_error};
-use pubsub_core::group::work::jobs::{JOB_CONTROL_LEVEL, JobId, JobOperation, JobState};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use crate::service::coordinator::coordinator_deadline;
+use crate::service::error::{ServiceError, ServiceResult};
+use pubsub_core::group::requests;
+use pubsub_core::group::work::jobs::{JOB_CONTROL_LEVEL, JobId, JobState};
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::WORK_OPEN_MAX;
 use pubsub_core::wire::work::{JobList, Retried, RetryRequest};
@@ -37,25 +37,14 @@ pub(crate) async fn list(
     service
         .require_level(JOB_CONTROL_LEVEL, "listing jobs")
         .await?;
-    let operation = JobOperation::List {
-        state,
-        after,
-        limit,
-    };
-    let request = GroupRequest::Jobs {
-        group: group.clone(),
-        topic: topic.id,
-        operation,
-    };
-    let GroupReply::Jobs { jobs, more } = service.group(request, coordinator_deadline()).await?
-    else {
-        return Err(unexpected_reply());
-    };
+
+    let request = requests::list_jobs(group.clone(), topic.id, state, after, limit);
+    let page = service.group(request, coordinator_deadline()).await?;
     Ok(JobList::new(
         group.into(),
         topic.name.to_string(),
-        jobs,
-        more,
+        page.jobs,
+        page.more,
         crate::clock::trusted_ms(),
     ))
 }
@@ -74,6 +63,7 @@ pub(crate) async fn retry(
     };
     cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
         .await?;
+
     let selected = request.jobs.as_deref().unwrap_or_default();
     if selected.len() > WORK_OPEN_MAX {
         let msg = format!("at most {WORK_OPEN_MAX} jobs are allowed per request");
@@ -86,26 +76,8 @@ pub(crate) async fn retry(
     service
         .require_level(JOB_CONTROL_LEVEL, "retrying jobs on request")
         .await?;
-    let operation = JobOperation::Retry(request.jobs);
-    let request = GroupRequest::Jobs {
-        group: group.clone(),
-        topic: topic.id,
-        operation,
-    };
-    // The audit line is written even if the client disconnects.
-    let (service, cx, name) = (service.clone(), cx.clone(), group.clone());
-    let task = tokio::spawn(async move {
-        let reply = service.group(request, coordinator_deadline()).await;
-        cx.audit(ACTION, name.as_str(), reply.as_ref().err());
-        reply
-    });
-    match task
-        .await
-        .map_err(|_| group_error(&GroupError::Unknown))??
-    {
-        GroupReply::Retried { count } => {
-            Ok(Retried::new(group.into(), topic.name.to_string(), count))
-        }
-        _ => Err(unexpected_reply()),
-    }
+
+    let retry = requests::retry_jobs(group.clone(), topic.id, request.jobs);
+    let count = service.change_group(cx, ACTION, &group, retry).await?;
+    Ok(Retried::new(group.into(), topic.name.to_string(), count))
 }

@@ -1,14 +1,13 @@
 //! The settings of a group's queue on a topic.
 
-use super::within;
+use super::{no_result, within};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::unexpected_reply;
 use crate::service::dead_letters::{may_redirect, work_status};
 use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use futures::future::try_join_all;
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::group::GroupRequest;
+use pubsub_core::group::requests;
 use pubsub_core::group::work::dead_letters::ALL_DEAD_LETTERS_LEVEL;
 use pubsub_core::group::work::jobs::JOB_CONTROL_LEVEL;
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
@@ -67,31 +66,27 @@ pub(crate) async fn configure(
                 Some(Begin::Ends(try_join_all(ends).await?))
             }
         };
-        let configure = GroupRequest::Configure {
-            group: group.clone(),
-            topic: topic.id,
-            change,
-        };
+
+        let configure = requests::configure(group.clone(), topic.id, change);
         service
             .change_group(cx, "group.configure", &group, configure)
             .await?;
-        let (description, image) = (
-            service.describe_group(&group).await?,
-            service.image().await?,
-        );
+
+        let description = service.describe_group(&group).await?;
+        let image = service.image().await?;
         let working_on = description
             .working_on
             .iter()
             .find(|working_on| working_on.topic == topic.id);
         working_on
             .and_then(|working_on| work_status(service, &image, &group, working_on))
-            .ok_or_else(unexpected_reply)
+            .ok_or_else(no_result)
     };
     cx.audit_if_forbidden("group.configure", group.as_str(), configuration)
         .await
 }
 
-/// Returns whether a request has a setting that a coordinator of 0.2.0 would ignore.
+/// Returns whether a request has a setting that needs the feature level of job control.
 fn controls_delivery(request: &WorkSettings) -> bool {
     let new = request.clone().without_new_defaults();
     new.paused.is_some()
@@ -107,9 +102,13 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
     within(
         "max_attempts",
         request.max_attempts.map(u64::from),
-        (1, WORK_ATTEMPTS_MAX.into()),
+        1..=WORK_ATTEMPTS_MAX.into(),
     )?;
-    within("ack_wait_ms", request.ack_wait_ms, WORK_ACK_WAIT_MS)?;
+    within(
+        "ack_wait_ms",
+        request.ack_wait_ms,
+        WORK_ACK_WAIT_MS.0..=WORK_ACK_WAIT_MS.1,
+    )?;
     if request.dead_letter_topic.as_ref() == Some(&request.topic) {
         return fault(
             "dead_letter_topic",
@@ -176,13 +175,13 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
         backoff_initial_ms: within(
             "backoff_initial_ms",
             request.backoff_initial_ms,
-            (0, WORK_DELAY_MS_MAX),
+            0..=WORK_DELAY_MS_MAX,
         )?,
         backoff_multiplier: request.backoff_multiplier,
         backoff_max_ms: within(
             "backoff_max_ms",
             request.backoff_max_ms,
-            (0, WORK_DELAY_MS_MAX),
+            0..=WORK_DELAY_MS_MAX,
         )?,
     })
 }

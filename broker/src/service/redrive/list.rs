@@ -82,9 +82,11 @@ pub(crate) async fn list(
     } else {
         BTreeMap::new()
     };
-    let (mut budget, unmarked) = (Budget::new(), Marks::default());
+    let mut budget = Budget::new();
+    let unmarked = Marks::default();
     while let Some(retained) = bounds.get(position.partition as usize) {
-        let (partition, from) = (position.partition, position.offset.max(retained.start));
+        let partition = position.partition;
+        let from = position.offset.max(retained.start);
         let marks = marks.get(&partition).unwrap_or(&unmarked);
         position.offset = if request.include_redriven {
             from

@@ -2,9 +2,11 @@
 
 use super::source::{PARTITIONS_AT_ONCE, Source};
 use crate::service::context::SYSTEM;
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceResult, internal, unavailable};
 use futures::{StreamExt, TryStreamExt};
-use pubsub_core::group::redrive::{Intent, Letter, Operation, Outcome};
+use pubsub_core::group::redrive::{Intent, Letter};
+use pubsub_core::group::requests;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::record::{Batch, Producer};
@@ -38,6 +40,8 @@ impl Source<'_> {
                 "a change of topic {name} has not reached every broker yet; try again"
             )));
         }
+
+        // The intent may come from another request, whose dead letters this one has not read.
         let mut missing: BTreeSet<Offset> = intent
             .batches
             .iter()
@@ -48,14 +52,12 @@ impl Source<'_> {
             missing.remove(&letter.offset());
         }
         let read = self.read_all(intent.partition, &missing).await?;
-        let (batches, offsets) = batches(
-            intent,
-            known
-                .iter()
-                .chain(&read)
-                .map(|it| (it.offset(), it))
-                .collect(),
-        )?;
+        let letters = known
+            .iter()
+            .chain(&read)
+            .map(|letter| (letter.offset(), letter));
+        let Copies { batches, offsets } = copies(intent, letters.collect())?;
+
         let mut appends = Vec::new();
         for (partition, batches) in batches {
             appends.push(self.append(partition, batches));
@@ -64,7 +66,12 @@ impl Source<'_> {
             .buffer_unordered(PARTITIONS_AT_ONCE)
             .try_collect::<()>()
             .await?;
-        if self.ask(Operation::Finish(intent.id)).await? != Outcome::Finished {
+
+        // The intent is closed only after all copies are committed. After a failure before this
+        // point, the next redrive appends the same batches, which their partitions deduplicate.
+        let finish = requests::finish_redrive(self.ledger(), intent.id);
+        let has_closed = self.service.group(finish, coordinator_deadline()).await?;
+        if !has_closed {
             return Ok(vec![]);
         }
         self.service
@@ -88,7 +95,9 @@ impl Source<'_> {
             cx: &SYSTEM,
             ..self.clone()
         };
-        let (mut letters, mut next) = (Vec::new(), 0);
+
+        let mut letters = Vec::new();
+        let mut next = 0;
         let end = offsets.last().map_or(0, |last| last + 1);
         let wants = |offset: Offset| offsets.contains(&offset);
         while let Some(from) = offsets.range(next..).next().copied() {
@@ -129,15 +138,18 @@ impl Source<'_> {
     }
 }
 
-type BatchesByPartition = BTreeMap<u32, Vec<Batch>>;
+/// The copies of an intent's dead letters.
+struct Copies {
+    /// The batches for each partition of the queue's topic, in the order in which to append them.
+    batches: BTreeMap<u32, Vec<Batch>>,
+    /// The offsets of the copied dead letters.
+    offsets: Vec<Offset>,
+}
 
-/// Builds an intent's batches from the dead letters that still exist, and also returns their
-/// offsets.
-fn batches(
-    intent: &Intent,
-    letters: BTreeMap<Offset, &Letter>,
-) -> ServiceResult<(BatchesByPartition, Vec<Offset>)> {
-    let (mut batches, mut offsets) = (BatchesByPartition::new(), Vec::new());
+/// Builds an intent's batches from the dead letters that still exist.
+fn copies(intent: &Intent, letters: BTreeMap<Offset, &Letter>) -> ServiceResult<Copies> {
+    let mut batches: BTreeMap<u32, Vec<Batch>> = BTreeMap::new();
+    let mut offsets = Vec::new();
     for planned in &intent.batches {
         let found: Vec<&Letter> = planned
             .offsets
@@ -157,5 +169,5 @@ fn batches(
             offsets.extend(found.iter().map(|letter| letter.offset()));
         }
     }
-    Ok((batches, offsets))
+    Ok(Copies { batches, offsets })
 }

@@ -2,15 +2,15 @@
 
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
-use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::memory::Lease;
 use crate::service::topics::Topic;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::group::redrive::{LedgerId, Letter, Marks, Operation, Outcome};
-use pubsub_core::group::{GroupReply, GroupRequest};
+use pubsub_core::group::redrive::{LedgerId, Letter, Marks};
+use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::limits::{REDRIVE_BATCH_BYTES, REDRIVE_REQUEST_RECORDS};
 use pubsub_core::wire::error::ErrorCode;
@@ -46,6 +46,7 @@ pub(super) async fn locate(
 ) -> ServiceResult<Located> {
     cx.may_consume(topic, Some(group))?;
     let topic = service.user_topic(cx, topic).await?;
+
     let queue = service
         .describe_group(group)
         .await?
@@ -55,6 +56,7 @@ pub(super) async fn locate(
     let named = queue.and_then(|queue| queue.settings.dead_letter_topic);
     let dead_letter_name =
         named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
+
     cx.may_consume(&dead_letter_name, None)?;
     let dead_letters = match service.topic(cx, &dead_letter_name).await {
         Ok(found) => Some(found),
@@ -180,24 +182,12 @@ impl Source<'_> {
             .collect())
     }
 
-    /// Sends an operation to the group's coordinator.
-    pub(super) async fn ask(&self, operation: Operation) -> ServiceResult<Outcome> {
-        let (group, topic) = (self.group.clone(), self.topic.name.clone());
-        let ledger = LedgerId {
-            group,
-            topic,
+    /// Returns the id of the ledger in which the coordinator tracks these dead letters.
+    pub(super) fn ledger(&self) -> LedgerId {
+        LedgerId {
+            group: self.group.clone(),
+            topic: self.topic.name.clone(),
             dead_letter_topic: self.dead_letters.id,
-        };
-        match self
-            .service
-            .group(
-                GroupRequest::Redrive { ledger, operation },
-                coordinator_deadline(),
-            )
-            .await?
-        {
-            GroupReply::Redrive { outcome } => Ok(outcome),
-            _ => Err(unexpected_reply()),
         }
     }
 
@@ -207,12 +197,8 @@ impl Source<'_> {
         &self,
         log_starts: Vec<Offset>,
     ) -> ServiceResult<BTreeMap<u32, Marks>> {
-        match self.ask(Operation::Read(log_starts)).await? {
-            Outcome::Marks(marks) => Ok(marks.into_iter().collect()),
-            Outcome::Open(_) | Outcome::Unneeded | Outcome::TooManyRanges | Outcome::Finished => {
-                Err(unexpected_reply())
-            }
-        }
+        let request = requests::redrive_marks(self.ledger(), log_starts);
+        self.service.group(request, coordinator_deadline()).await
     }
 
     /// Examines up to `records_max` records from the start of `offsets`, and returns the queue's
@@ -237,11 +223,13 @@ impl Source<'_> {
         let cursor = Cursor::new(self.partition(partition), offsets.start);
         let (mut page, mut bytes_max, mut lease) =
             reading.leased_page(cursor, Instant::now()).await?;
+
         // Confirm an empty result with a second read. A replica that is removed during a read can
         // appear empty once, and the redrive would then mark the unread offsets as redriven.
         if page.batches.is_empty() {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }
+
         // No batch means that every record up to the end was deleted.
         let end = if page.batches.is_empty() {
             page.readable_end.max(page.log_start)
@@ -251,13 +239,13 @@ impl Source<'_> {
         if end <= offsets.start || bytes_max == 0 {
             return Err(unread(partition));
         }
-        let (next, bytes) = (end.min(offsets.end), page.bytes());
+
         let mut found = LetterPage {
             letters: vec![],
-            next,
+            next: end.min(offsets.end),
             lease,
             records: 0,
-            bytes,
+            bytes: page.bytes(),
         };
         for record in page
             .records()
@@ -290,6 +278,7 @@ impl Source<'_> {
             retry_for: WAIT_MAX,
             ..Reading::exact(self.service, topics, &SYSTEM)
         };
+
         let mut done = 0;
         while let Some(from) = page.letters.get(done).map(Letter::offset) {
             let stored = reading
@@ -318,6 +307,7 @@ impl Source<'_> {
                     done += 1;
                 }
             }
+
             // The record was not found, perhaps because it has just been deleted. In that case a
             // retry succeeds, because its page no longer includes the record.
             if done == before {

@@ -2,12 +2,11 @@
 //! polling consumer.
 
 use super::Follower;
-use crate::service::coordinator::unexpected_reply;
 use crate::service::error::ServiceResult;
 use crate::service::poll::COORDINATOR_WAIT;
 use futures::future::join_all;
 use pubsub_core::group::stream::{Commits, Readable};
-use pubsub_core::group::{GroupReply, GroupRequest, Held, Reader};
+use pubsub_core::group::{CommitOffset, Held, Reader};
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,10 +39,10 @@ impl Follower {
             .wanted
             .who
             .join(&self.topic, true, held.is_none(), held);
-        let reply = loop {
+        let joined = loop {
             match self
                 .cx
-                .with_own_offsets(join.clone(), |join| self.service.group(join, until))
+                .join_with_own_offsets(join.clone(), |join| self.service.group(join, until))
                 .await
             {
                 // Joining is idempotent, so it is safe to retry.
@@ -55,29 +54,17 @@ impl Follower {
                 answered => break answered?,
             }
         };
-        let GroupReply::Joined {
-            member_epoch,
-            partitions,
-            by_others,
-            positioned,
-            ..
-        } = reply
-        else {
-            return Err(unexpected_reply());
+
+        let readable = |&(partition, committed): &(u32, i64)| Readable {
+            partition,
+            committed,
+            by_other: joined.by_others.contains(&partition),
+            is_set: joined.positioned.contains(&partition),
         };
-        let standing = |(partition, committed)| {
-            let by_other = by_others.contains(&partition);
-            // A coordinator of the previous release does not list every partition with a committed
-            // offset in `positioned`, so check the other fields too.
-            let is_set = committed >= 0 || by_other || positioned.contains(&partition);
-            Readable {
-                partition,
-                committed,
-                by_other,
-                is_set,
-            }
-        };
-        Ok((member_epoch, partitions.into_iter().map(standing).collect()))
+        Ok((
+            joined.member_epoch,
+            joined.partitions.iter().map(readable).collect(),
+        ))
     }
 
     /// Commits the offsets that are due, and returns those that were stored. An offset whose commit
@@ -92,7 +79,7 @@ impl Follower {
             Reader::Consumer(_) | Reader::Anonymous => None,
         };
         let commit = async |(partition, offset)| {
-            let request = GroupRequest::Commit {
+            let request = CommitOffset {
                 reader: self.wanted.who.reader.clone(),
                 consumer: self.wanted.who.consumer.clone(),
                 topic: self.topic.id,
@@ -107,13 +94,11 @@ impl Follower {
                 annotation: None,
                 transaction: None,
             };
-            (
-                partition,
-                offset,
-                self.cx
-                    .with_own_offsets(request, |commit| self.service.group(commit, until))
-                    .await,
-            )
+            let outcome = match self.cx.own_commit(request) {
+                Ok(request) => self.service.group(request, until).await,
+                Err(error) => Err(error),
+            };
+            (partition, offset, outcome)
         };
         let mut kept = vec![];
         for (partition, offset, outcome) in

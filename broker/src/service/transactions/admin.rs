@@ -3,17 +3,18 @@
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::unexpected_reply;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
-use pubsub_core::group::transactions::{
-    Description, Operation, Outcome, State, TransactionError, TransactionalId,
-};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::transactions::{Description, State, TransactionError, TransactionalId};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::record::transaction::ProducerEpoch;
 use pubsub_core::wire::error::ErrorCode;
 
 /// The action name in the audit log.
 pub(super) const ABORT: &str = "transaction.abort";
+
+const UNKNOWN_ID: GroupError = GroupError::Transaction {
+    cause: TransactionError::UnknownId,
+};
 
 impl Service {
     /// Lists the transactional ids that the caller may describe. Covers the whole cluster if `all`
@@ -27,7 +28,9 @@ impl Service {
         all: bool,
     ) -> ServiceResult<Vec<(TransactionalId, Description)>> {
         cx.is_authenticated()?;
-        let (mut listed, image) = (self.transactions(all).await?, self.image().await?);
+        let mut listed = self.transactions(all).await?;
+        let image = self.image().await?;
+
         listed.retain(|(id, _)| cx.lists_transaction(id.as_str()));
         listed
             .iter_mut()
@@ -46,7 +49,16 @@ impl Service {
         id: &str,
     ) -> ServiceResult<Option<Description>> {
         cx.may_describe_transaction(id)?;
-        self.described(cx, id, Operation::Describe).await
+        let Some(id) = self.possible_id(id).await? else {
+            return Ok(None);
+        };
+
+        let request = requests::describe_transaction(id.clone());
+        match self.transact(&id, request, true).await {
+            Ok(description) => self.visible_part(cx, description).await.map(Some),
+            Err(UNKNOWN_ID) => Ok(None),
+            Err(error) => Err(group_error(&error)),
+        }
     }
 
     /// Aborts the open transaction of a transactional id, in the same way as a transaction timeout.
@@ -73,12 +85,13 @@ impl Service {
     ) -> ServiceResult<Option<Description>> {
         cx.audit_if_forbidden(ABORT, id, async { cx.may_abort_transaction(id) })
             .await?;
-        let (service, cx, id) = (self.clone(), cx.clone(), id.to_owned());
+
+        let service = self.clone();
+        let cx = cx.clone();
+        let id = id.to_owned();
         // The audit line is written even if the client disconnects.
         let task = tokio::spawn(async move {
-            let aborted = service
-                .described(&cx, &id, Operation::Abort(producer))
-                .await;
+            let aborted = service.send_abort(&cx, &id, producer).await;
             if !matches!(aborted, Ok(None)) {
                 cx.audit(ABORT, &id, aborted.as_ref().err());
             }
@@ -98,44 +111,56 @@ impl Service {
         }
         self.require_coordinators()
             .map_err(|error| group_error(&error))?;
-        let listed = ask_with(&self.broker, GroupRequest::ListTransactions, all).await;
-        match listed.map_err(|error| group_error(&error))? {
-            GroupReply::Transactions { all } => Ok(all),
-            _ => Err(unexpected_reply()),
-        }
+        let listed = ask_with(&self.broker, requests::list_transactions(), all).await;
+        listed.map_err(|error| group_error(&error))
     }
 
-    async fn described(
+    async fn send_abort(
         &self,
         cx: &Context,
         id: &str,
-        operation: Operation,
+        producer: Option<ProducerEpoch>,
     ) -> ServiceResult<Option<Description>> {
-        self.image().await?;
-        let (Ok(id), true) = (TransactionalId::try_from(id), self.has_transactions()) else {
+        let Some(id) = self.possible_id(id).await? else {
             return Ok(None);
         };
-        let is_abort = operation != Operation::Describe;
-        match self.transact(id, operation, true).await {
-            Ok(Outcome::Described(it))
-                if is_abort && !matches!(it.state, State::PrepareAbort | State::CompleteAbort) =>
-            {
-                let detail = "the transactional id has no open transaction: none has begun, or the last one was committed";
-                Err(ServiceError::new(ErrorCode::Conflict, detail))
-            }
-            Ok(Outcome::Described(mut it)) => {
-                cx.hide_unseen_participants(&mut it.participants, &*self.image().await?);
-                Ok(Some(it))
-            }
-            Ok(_) => Err(unexpected_reply()),
-            Err(GroupError::Transaction {
-                cause: TransactionError::UnknownId,
-            }) => Ok(None),
+
+        let request = requests::abort_transaction(id.clone(), producer);
+        let description = match self.transact(&id, request, true).await {
+            Ok(description) => description,
+            Err(UNKNOWN_ID) => return Ok(None),
             // A request that timed out may still reach the coordinator.
-            Err(error @ GroupError::Unavailable) if is_abort => {
-                Err(group_error(&error).perhaps_done())
-            }
-            Err(error) => Err(group_error(&error)),
+            Err(error @ GroupError::Unavailable) => return Err(group_error(&error).perhaps_done()),
+            Err(error) => return Err(group_error(&error)),
+        };
+
+        if !matches!(
+            description.state,
+            State::PrepareAbort | State::CompleteAbort
+        ) {
+            let detail = "the transactional id has no open transaction: none has begun, or the last one was committed";
+            return Err(ServiceError::new(ErrorCode::Conflict, detail));
         }
+        self.visible_part(cx, description).await.map(Some)
+    }
+
+    /// Parses a transactional id. Returns `None` if it cannot exist, because it is invalid or the
+    /// cluster has no transactions yet.
+    async fn possible_id(&self, id: &str) -> ServiceResult<Option<TransactionalId>> {
+        // The feature level is known only once there is an image.
+        self.image().await?;
+        let id = TransactionalId::try_from(id).ok();
+        Ok(id.filter(|_| self.has_transactions()))
+    }
+
+    /// Removes the topics and groups that the caller may not see from a description.
+    async fn visible_part(
+        &self,
+        cx: &Context,
+        mut description: Description,
+    ) -> ServiceResult<Description> {
+        let image = self.image().await?;
+        cx.hide_unseen_participants(&mut description.participants, &image);
+        Ok(description)
     }
 }

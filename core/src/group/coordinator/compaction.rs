@@ -73,7 +73,7 @@ fn size_of_all(records: &[Record]) -> usize {
 impl Groups {
     /// Returns the records that restore the coordinator's full state.
     pub(super) fn snapshot(&self, now: Mono) -> Vec<Record> {
-        let mut all = vec![records::of_epochs(self.epochs)];
+        let mut all = vec![records::of_epochs(self.members.epochs)];
         // Unrecognized records come first, so that a recognized record with the same key overrides
         // them on replay.
         all.extend(
@@ -81,16 +81,7 @@ impl Groups {
                 .iter()
                 .map(|(key, value)| (key.clone(), Some(value.clone()))),
         );
-        let groups = self
-            .groups
-            .iter()
-            .filter(|(_, membership)| !membership.is_empty());
-        all.extend(groups.map(|(group, membership)| records::of_group(group, Some(membership))));
-        all.extend(
-            self.rebalances
-                .iter()
-                .flat_map(|(group, rebalance)| rebalance.snapshot(group)),
-        );
+        all.extend(self.members.all());
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
         all.extend(self.redrives.all());

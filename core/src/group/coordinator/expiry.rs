@@ -3,8 +3,9 @@
 //! A group's idle time grows only while a coordinator is running and measuring it. So neither a
 //! wrong clock nor a cluster outage causes a group to be deleted.
 
-use super::Groups;
+use super::round::Round;
 use crate::Mono;
+use crate::control::image::Image;
 use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,11 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
+    pub(super) fn enable(&mut self, now: Mono, limit_ms: u64) {
+        self.limit_ms = Some(limit_ms);
+        self.step_began = now;
+    }
+
     pub(super) fn is_enabled(&self) -> bool {
         self.limit_ms.is_some()
     }
@@ -50,64 +56,53 @@ impl Expiry {
             .iter()
             .map(|(group, idle_ms)| records::of_idle_time(group, Some(*idle_ms)))
     }
-}
 
-impl Groups {
-    /// From now on, deletes consumer groups that have had no members and no commits for `limit_ms`.
-    pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
-        (self.expiry.limit_ms, self.expiry.step_began) = (Some(limit_ms), now);
+    /// Returns whether it is time for [`Self::count_step`].
+    pub(super) fn is_step_over(&self, now: Mono, image: Option<&Image>) -> bool {
+        let Some(limit_ms) = self.limit_ms else {
+            return false;
+        };
+        let has_level = image.is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
+        has_level && now >= self.step_began + step_ms(limit_ms)
     }
 
-    pub(super) fn expire_groups(&mut self, now: Mono) {
-        let Some(limit_ms) = self.expiry.limit_ms else {
-            return;
+    /// Adds one step to the idle time of the groups that have been idle throughout the step, and
+    /// starts the next step. Returns the groups that have reached the limit.
+    pub(super) fn count_step(
+        &mut self,
+        now: Mono,
+        idle: BTreeSet<GroupId>,
+        next: &mut Round,
+    ) -> BTreeSet<GroupId> {
+        let mut expired = BTreeSet::new();
+        let Some(limit_ms) = self.limit_ms else {
+            return expired;
         };
-        let step_ms = (limit_ms / 8).clamp(1, STEP_MS_MAX);
-        let has_level = self
-            .work
-            .image()
-            .is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
-        if now < self.expiry.step_began + step_ms || !has_level {
-            return;
-        }
-        self.expiry.step_began = now;
-        self.sweep(now);
-        let (mut before, mut expired) = (std::mem::take(&mut self.expiry.idle_ms), BTreeSet::new());
-        // Work queues never expire, because they guarantee that no job is lost. Also, the operator
-        // would recreate the deleted queue of a `Subscription` resource, starting from the first
-        // record.
-        let queues: BTreeSet<&GroupId> = self.work.groups().collect();
-        let mut candidates = self.positions.groups();
-        let has_members = |group: &GroupId| {
-            self.groups.contains_key(group) || self.rebalances.contains_key(group)
-        };
-        candidates.retain(|group| !has_members(group) && !queues.contains(group));
-        for group in candidates {
-            let idle_ms = before.get(&group).map_or(0, |idle_ms| idle_ms + step_ms);
+        self.step_began = now;
+
+        let mut before = std::mem::take(&mut self.idle_ms);
+        for group in idle {
+            let idle_ms = before
+                .get(&group)
+                .map_or(0, |idle_ms| idle_ms + step_ms(limit_ms));
             if idle_ms >= limit_ms {
                 expired.insert(group);
             } else {
                 before.remove(&group);
-                self.next
-                    .records
+                next.records
                     .push(records::of_idle_time(&group, Some(idle_ms)));
-                self.expiry.idle_ms.insert(group, idle_ms);
+                self.idle_ms.insert(group, idle_ms);
             }
         }
-        self.next.records.extend(
-            before
-                .keys()
-                .map(|group| records::of_idle_time(group, None)),
-        );
 
-        let gone = |group: &GroupId| expired.contains(group);
-        self.next.records.extend(
-            self.positions
-                .forget(|reader, _| reader.group().is_some_and(gone)),
-        );
-        self.next
-            .records
-            .extend(self.redrives.forget(|id| gone(&id.group)));
-        self.next.expired.extend(expired);
+        // The remaining groups have expired or are no longer idle.
+        for group in before.keys() {
+            next.records.push(records::of_idle_time(group, None));
+        }
+        expired
     }
+}
+
+fn step_ms(limit_ms: u64) -> u64 {
+    (limit_ms / 8).clamp(1, STEP_MS_MAX)
 }

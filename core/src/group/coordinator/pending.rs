@@ -1,11 +1,10 @@
 //! Offsets that were committed in a transaction. They stay pending until the transaction's marker
 //! arrives.
 
-use super::Groups;
 use crate::Mono;
 use crate::group::records::{self, Finished, Pending, Position, Record};
 use crate::group::transactions::{InTransaction, TIMEOUT_MS_MAX, TransactionError};
-use crate::group::{GroupError, GroupReply, Reader};
+use crate::group::{GroupError, Reader};
 use crate::ids::{GroupId, TopicId};
 use crate::record::transaction::{Marker, TransactionNumber};
 use std::collections::BTreeMap;
@@ -20,6 +19,16 @@ pub(super) struct PendingOffsets {
     offsets: BTreeMap<(Position, u64), Pending>,
     /// For each group and producer, the last transaction that ended, and when it ended.
     ended: BTreeMap<(GroupId, u64), (TransactionNumber, Mono)>,
+}
+
+/// A pending offset whose transaction has ended.
+pub(super) struct EndedOffset {
+    pub(super) position: Position,
+    pub(super) finished: Finished,
+    /// Whether the offset's transaction was committed.
+    pub(super) is_committed: bool,
+    /// The log record that deletes the pending offset.
+    pub(super) tombstone: Record,
 }
 
 impl PendingOffsets {
@@ -59,6 +68,82 @@ impl PendingOffsets {
         old.map(|(key, _)| records::of_ended(&key, None))
     }
 
+    /// Checks that a transaction has not ended in a group. A delayed commit would otherwise stay
+    /// pending forever, because no marker would follow it.
+    pub(super) fn require_open(
+        &self,
+        group: &GroupId,
+        transaction: InTransaction,
+    ) -> Result<(), GroupError> {
+        let last_ended = self.ended.get(&(group.clone(), transaction.producer_id));
+        if last_ended.is_some_and(|(ended, _)| !transaction.number.is_after(*ended)) {
+            return Err(GroupError::Transaction {
+                cause: TransactionError::InvalidState,
+            });
+        }
+        Ok(())
+    }
+
+    /// Stores a pending offset, and returns its log record.
+    pub(super) fn set(
+        &mut self,
+        position: Position,
+        finished: Finished,
+        transaction: InTransaction,
+    ) -> Record {
+        let key = (position, transaction.producer_id);
+        let pending = Pending {
+            number: transaction.number,
+            finished,
+        };
+
+        let record = records::of_pending(&key, Some(&pending));
+        self.offsets.insert(key, pending);
+        record
+    }
+
+    /// Removes and returns the pending offsets that a marker ends: those of its transaction, and
+    /// those of the producer's earlier transactions. A marker without a number ends all of the
+    /// producer's offsets.
+    pub(super) fn take_ended(&mut self, group: &GroupId, marker: Marker) -> Vec<EndedOffset> {
+        let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
+            *producer_id == marker.producer.id
+                && marker
+                    .number
+                    .is_none_or(|number| !pending.number.is_after(number))
+        };
+
+        let ended = self.offsets.extract_if(range_of(group), is_ended);
+        ended
+            .map(|(key, pending)| EndedOffset {
+                tombstone: records::of_pending(&key, None),
+                is_committed: marker.commits && marker.number == Some(pending.number),
+                position: key.0,
+                finished: pending.finished,
+            })
+            .collect()
+    }
+
+    /// Remembers that a marker's transaction has ended in a group, for [`Self::require_open`].
+    /// Returns the log record, unless the marker is a duplicate.
+    pub(super) fn remember_end(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        marker: Marker,
+    ) -> Option<Record> {
+        let number = marker.number?;
+        let key = (group.clone(), marker.producer.id);
+        let last_ended = self.ended.get(&key);
+        if last_ended.is_some_and(|(ended, _)| !number.is_after(*ended)) {
+            return None;
+        }
+
+        let record = records::of_ended(&key, Some(number));
+        self.ended.insert(key, (number, now));
+        Some(record)
+    }
+
     /// Drops the pending offsets for a position that is committed outside a transaction, because
     /// the later commit wins.
     pub(super) fn supersede(&mut self, at: &Position) -> Vec<Record> {
@@ -88,76 +173,4 @@ impl PendingOffsets {
 fn range_of(group: &GroupId) -> std::ops::RangeInclusive<(Position, u64)> {
     let at = |topic, partition| Position(Reader::Group(group.clone()), TopicId(topic), partition);
     (at(uuid::Uuid::nil(), 0), 0)..=(at(uuid::Uuid::max(), u32::MAX), u64::MAX)
-}
-
-impl Groups {
-    pub(super) fn commit_pending(
-        &mut self,
-        at: Position,
-        finished: Finished,
-        InTransaction {
-            producer_id,
-            number,
-        }: InTransaction,
-    ) -> Result<GroupReply, GroupError> {
-        let group = at.0.group().ok_or(GroupError::NotFound)?;
-        let ended = self.pending.ended.get(&(group.clone(), producer_id));
-        if ended.is_some_and(|(ended, _)| !number.is_after(*ended)) {
-            return Err(GroupError::Transaction {
-                cause: TransactionError::InvalidState,
-            });
-        }
-        self.work.admit_consumer(group, at.1)?;
-        let (offset, key, pending) = (
-            finished.offset,
-            (at, producer_id),
-            Pending { number, finished },
-        );
-        self.next
-            .records
-            .push(records::of_pending(&key, Some(&pending)));
-        self.pending.offsets.insert(key, pending);
-        Ok(GroupReply::Committed { offset })
-    }
-
-    /// Applies a transaction marker. If only some of the resulting log records are committed,
-    /// applying the marker again completes the change.
-    pub(super) fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) -> GroupReply {
-        let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
-            *producer_id == marker.producer.id
-                && marker
-                    .number
-                    .is_none_or(|number| !pending.number.is_after(number))
-        };
-        let ended: Vec<_> = self
-            .pending
-            .offsets
-            .extract_if(range_of(group), is_ended)
-            .collect();
-        for (key, Pending { number, finished }) in ended {
-            let Position(_, topic, partition) = key.0;
-            let commits =
-                marker.commits && marker.number == Some(number) && !self.deleted.contains(&topic);
-            // If the group has started to use the topic as a work queue in the meantime, drop the
-            // offset.
-            if commits && self.leave_work(group, topic, partition).is_ok() {
-                self.next
-                    .records
-                    .push(self.positions.set(key.0.clone(), finished));
-            }
-            self.next.records.push(records::of_pending(&key, None));
-        }
-        let key = (group.clone(), marker.producer.id);
-        let last = self.pending.ended.get(&key).map(|(number, _)| *number);
-        if let Some(number) = marker
-            .number
-            .filter(|number| last.is_none_or(|last| number.is_after(last)))
-        {
-            self.next
-                .records
-                .push(records::of_ended(&key, Some(number)));
-            self.pending.ended.insert(key, (number, now));
-        }
-        GroupReply::Done
-    }
 }

@@ -87,34 +87,15 @@ impl Groups {
     /// Returns each group's progress from local state. Leadership is not confirmed first, so use
     /// the result only for metrics.
     pub fn places(&self) -> Places {
-        let active = self
-            .groups
-            .keys()
-            .chain(self.rebalances.keys())
-            .chain(self.work.groups())
-            .cloned();
-        let groups: BTreeSet<GroupId> = active.chain(self.positions.groups()).collect();
+        let mut groups = self.positions.groups();
+        groups.extend(self.members.names().cloned());
+        groups.extend(self.work.groups().cloned());
+
         let of_group = |group: GroupId| {
-            let topics = self
-                .groups
-                .get(&group)
-                .into_iter()
-                .flat_map(|membership| &membership.topics);
-            let assigned = topics.flat_map(|(topic, sharing)| {
-                sharing
-                    .members
-                    .values()
-                    .flat_map(|member| member.assigned.keys())
-                    .map(|no| (*topic, *no))
-            });
-            let members = self
-                .rebalances
-                .get(&group)
-                .into_iter()
-                .flat_map(|it| it.describe(0, false));
-            let assigned = assigned.chain(members.flat_map(|member| member.assigned));
-            let (committed, queues) = (self.positions.of(&group), self.work.describe(&group));
-            let standings = standings(assigned, &committed, &queues, self.work.image());
+            let assigned = self.members.assigned(&group).into_iter();
+            let committed = self.positions.of(&group);
+            let queues = self.work.describe(&group);
+            let standings = standings(assigned, &committed, &queues, self.image.as_deref());
             (group, standings)
         };
         groups.into_iter().map(of_group).collect()
@@ -209,7 +190,7 @@ mod tests {
             (99, Some(100), 0, 0, None),
             // The high watermark was read before the last jobs were published.
             (119, Some(120), 0, 0, None),
-            // A coordinator that runs release 0.2.0 does not report the number of finished jobs.
+            // The committed offset bounds the lag even if no job is counted as finished.
             (39, Some(0), 0, 60, Some(40)),
         ] {
             let queue = finished.map(|finished| OpenRecords {

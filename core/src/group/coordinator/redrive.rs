@@ -1,12 +1,11 @@
 //! The ledgers of redriven dead letters: request handling, log records, and backup export and
 //! import.
 
-use super::Groups;
+use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
 use crate::group::records::{self, Record};
 use crate::group::redrive::{Change, Ledger, LedgerId, Operation, Outcome, TooManyRanges};
-use crate::group::{GroupError, GroupReply};
-use crate::ids::{GroupId, TopicId};
+use crate::ids::{GroupId, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -84,67 +83,45 @@ impl Ledgers {
         }
         all
     }
-}
 
-impl Groups {
-    pub(super) fn redrive(
+    pub(super) fn request(
         &mut self,
         id: LedgerId,
         operation: Operation,
-    ) -> Result<GroupReply, GroupError> {
-        // Reject a redrive for a group or topic that was just deleted, because its log records
-        // would never be cleaned up.
-        if let Operation::Begin(plan) = &operation {
-            if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
-                return Err(GroupError::Unavailable);
-            }
-            if !self.work.groups().any(|group| *group == id.group)
-                && self.positions.of(&id.group).is_empty()
-            {
-                return Err(GroupError::NotFound);
-            }
-        }
-        let (outcome, change) = self
-            .redrives
-            .0
-            .get(&id)
-            .unwrap_or(&Ledger::default())
-            .decide(operation);
+        next: &mut Round,
+    ) -> Outcome {
+        let empty = Ledger::default();
+        let ledger = self.0.get(&id).unwrap_or(&empty);
+
+        let (outcome, change) = ledger.decide(operation);
         if change.is_some() {
-            self.next.records.push(self.redrives.change(id, change));
+            next.records.push(self.change(id, change));
         }
-        Ok(GroupReply::Redrive { outcome })
+        outcome
     }
 
     /// Merges the redrive marks from a backup into the marks for one partition of a dead-letter
     /// topic.
-    pub(super) fn import_redriven(
+    pub(super) fn import(
         &mut self,
         group: &GroupId,
-        (dead_letter_topic, partition): (TopicId, u32),
+        dead_letters: TopicPartition,
         saved: &RedrivenLetters,
-    ) -> GroupReply {
+        next: &mut Round,
+    ) -> Result<(), TooManyRanges> {
         let id = LedgerId {
             group: group.clone(),
             topic: saved.topic.clone(),
-            dead_letter_topic,
+            dead_letter_topic: dead_letters.topic,
         };
-        let imported = self
-            .redrives
-            .0
-            .get(&id)
-            .unwrap_or(&Ledger::default())
-            .import(partition, &saved.ranges);
-        match imported {
-            Ok(None) => {}
-            Ok(change) => self.next.records.push(self.redrives.change(id, change)),
-            Err(TooManyRanges) => {
-                return GroupReply::Redrive {
-                    outcome: Outcome::TooManyRanges,
-                };
-            }
+        let empty = Ledger::default();
+        let ledger = self.0.get(&id).unwrap_or(&empty);
+
+        let change = ledger.import(dead_letters.partition, &saved.ranges)?;
+        if change.is_some() {
+            next.records.push(self.change(id, change));
         }
-        GroupReply::Done
+        Ok(())
     }
 }
 
@@ -152,9 +129,10 @@ impl Groups {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::group::GroupRequest;
+    use crate::group::coordinator::Groups;
     use crate::group::redrive::{Candidate, Plan};
     use crate::group::work::SettingsChange;
+    use crate::group::{GroupError, GroupReply, GroupRequest};
     use uuid::Uuid;
 
     const QUEUE: TopicId = TopicId(Uuid::from_u128(1));
@@ -218,9 +196,7 @@ mod tests {
     #[test]
     fn a_ledger_is_deleted_with_its_group_or_its_dead_letter_topic() {
         let mut groups = coordinator();
-        groups
-            .request(0, GroupRequest::Delete { group: id().group })
-            .unwrap();
+        groups.delete(&id().group).unwrap();
         assert_eq!(groups.redrive(id(), begin(9)), Err(GroupError::NotFound));
         assert!(replayed(&groups.next.records).is_empty());
         let mut groups = coordinator();
@@ -244,7 +220,7 @@ mod tests {
         let name_of = |_| Some("jobs.dead".to_owned());
         let (saved, mut restored) = (coordinator().export(0, name_of), Groups::new());
         for progress in saved.iter().chain(&saved) {
-            assert_eq!(restored.import(0, DEAD, progress), Ok(GroupReply::Done));
+            assert_eq!(restored.import(0, DEAD, progress), Ok(Ok(())));
         }
         assert_eq!(
             (restored.export(0, name_of), restored.next.records.len()),
@@ -264,13 +240,9 @@ mod tests {
             request
         );
         for operation in [Operation::Read(vec![]), begin(9)] {
-            let reply = coordinator().redrive(id(), operation).unwrap();
-            assert_ne!(
-                reply,
-                GroupReply::Redrive {
-                    outcome: Outcome::Unneeded
-                }
-            );
+            let outcome = coordinator().redrive(id(), operation).unwrap();
+            assert_ne!(outcome, Outcome::Unneeded);
+            let reply = GroupReply::Redrive { outcome };
             assert_eq!(
                 serde_json::from_str::<GroupReply>(&serde_json::to_string(&reply).unwrap())
                     .unwrap(),

@@ -1,10 +1,9 @@
 //! Restores a coordinator's state from its log.
 
 use super::Groups;
+use super::work::QueueId;
 use crate::group::Reader;
-use crate::group::membership::Membership;
 use crate::group::records::{Finished, Key, Position};
-use crate::ids::GroupId;
 use serde::de::DeserializeOwned;
 
 /// Parses a record's value and passes it to `take`. Returns whether parsing succeeded.
@@ -34,29 +33,37 @@ impl Groups {
         match key {
             Key::Barrier => true,
             Key::Epochs => parsed(value, |epochs| {
-                self.epochs = self.epochs.max(epochs.unwrap_or_default())
+                self.members.replay_epochs(epochs.unwrap_or_default())
             }),
             Key::Deliveries => parsed(value, |number| {
                 self.work.number_after(number.unwrap_or_default())
             }),
-            Key::Group(group) => parsed(value, |membership| self.replay_group(group, membership)),
-            Key::Rebalance(_) | Key::Member(..) => self.replay_rebalance(key, value),
+            Key::Group(group) => parsed(value, |membership| {
+                self.members.replay_group(group, membership)
+            }),
+            Key::Rebalance(group) => parsed(value, |header| {
+                self.members
+                    .replay_rebalance(group, |group| group.replay_header(header))
+            }),
+            Key::Member(group, name) => parsed(value, |member| {
+                self.members
+                    .replay_rebalance(group, |group| group.replay_member(name, member))
+            }),
             Key::Position(position) => {
                 parsed(value, |finished| self.positions.replay(position, finished))
             }
             Key::Queue(group, topic, partition) => parsed(value, |changes| {
-                if let Some(done) =
-                    self.work
-                        .replay((group.clone(), topic), partition, changes, age_ms)
-                {
-                    self.positions.replay(
-                        Position(Reader::Group(group), topic, partition),
-                        Some(Finished::at(done)),
-                    );
+                // A queue's record also holds the group's committed offset.
+                let id = QueueId::new(&group, topic);
+                if let Some(committed) = self.work.replay(id, partition, changes, age_ms) {
+                    let position = Position(Reader::Group(group), topic, partition);
+                    self.positions
+                        .replay(position, Some(Finished::at(committed)));
                 }
             }),
             Key::Settings(group, topic) => parsed(value, |settings| {
-                self.work.replay_settings((group, topic), settings)
+                self.work
+                    .replay_settings(QueueId { group, topic }, settings)
             }),
             Key::Redrive(id) => parsed(value, |change| self.redrives.replay(id, change)),
             Key::IdleTime(group) => parsed(value, |idle_ms| self.expiry.replay(group, idle_ms)),
@@ -70,15 +77,5 @@ impl Groups {
                 self.pending.replay_ended((group, id), number)
             }),
         }
-    }
-
-    fn replay_group(&mut self, group: GroupId, membership: Option<Membership>) {
-        match membership {
-            Some(membership) => {
-                self.epochs = self.epochs.max(membership.epoch);
-                self.groups.insert(group, membership)
-            }
-            None => self.groups.remove(&group),
-        };
     }
 }

@@ -5,7 +5,7 @@ mod random;
 mod transactions;
 mod work;
 
-use super::super::Held;
+use super::super::{CommitOffset, Held, JoinTopic};
 use super::*;
 use crate::ids::ConsumerId;
 use crate::limits::{GROUP_LOG_SPARE_BYTES, GROUP_RECORD_FRAME_BYTES};
@@ -178,7 +178,7 @@ impl World {
 
 fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> GroupRequest {
     let (reader, consumer) = (Reader::Group(group()), Some(name(consumer)));
-    GroupRequest::Join {
+    GroupRequest::Join(JoinTopic {
         reader,
         consumer,
         topic: TOPIC,
@@ -189,12 +189,12 @@ fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> Grou
         instance: None,
         session_ms: None,
         profile: None,
-    }
+    })
 }
 
 fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> GroupRequest {
     let (reader, consumer) = (Reader::Group(group()), consumer.map(name));
-    GroupRequest::Commit {
+    GroupRequest::Commit(CommitOffset {
         reader,
         consumer,
         topic: TOPIC,
@@ -205,7 +205,7 @@ fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> Gro
         instance: None,
         annotation: None,
         transaction: None,
-    }
+    })
 }
 
 fn request(ticket: u64, request: GroupRequest) -> Input {
@@ -522,7 +522,7 @@ fn epochs_of_a_name_that_comes_back_are_higher() {
             },
         )
         .unwrap();
-    assert!(world.groups.groups.is_empty());
+    assert!(world.groups.members.groups.is_empty());
     world.fail_over(2);
     assert!(world.join_with(3, "a", 1, None).unwrap().0 > first);
 }
@@ -605,7 +605,7 @@ fn after_an_append_of_unknown_outcome_nothing_is_answered_from_memory() {
 #[test]
 fn a_coordinator_that_can_not_prove_that_it_leads_tells_no_positions() {
     let mut groups = Groups::new();
-    let join = GroupRequest::Join {
+    let join = GroupRequest::Join(JoinTopic {
         reader: Reader::Consumer(name("me")),
         consumer: None,
         topic: TOPIC,
@@ -616,7 +616,7 @@ fn a_coordinator_that_can_not_prove_that_it_leads_tells_no_positions() {
         instance: None,
         session_ms: None,
         profile: None,
-    };
+    });
     assert_eq!(groups.step(0, request(1, join)), [Action::Confirm]);
     let actions = groups.step(
         1,
@@ -638,9 +638,9 @@ fn a_coordinator_that_can_not_prove_that_it_leads_tells_no_positions() {
 fn groups_that_nobody_reads_for_any_more_take_no_memory() {
     let mut world = World::default();
     world.join(0, "a", 1).unwrap();
-    assert_eq!(world.groups.groups.len(), 1);
+    assert_eq!(world.groups.members.groups.len(), 1);
     world.ask(2 * GROUP_SESSION_MS, GroupRequest::List).unwrap();
-    assert!(world.groups.groups.is_empty());
+    assert!(world.groups.members.groups.is_empty());
     assert_eq!(world.log.last().unwrap().1, None, "the log says so too");
 }
 
@@ -701,7 +701,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
     let mut world = World::default();
     let (epoch, _) = world.join_with(0, "a", 1, None).unwrap();
     let late = |offset| match commit(Some("a"), Some(epoch), offset) {
-        GroupRequest::Commit {
+        GroupRequest::Commit(CommitOffset {
             reader,
             consumer,
             topic,
@@ -709,7 +709,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
             offset,
             member_epoch,
             ..
-        } => GroupRequest::Commit {
+        }) => GroupRequest::Commit(CommitOffset {
             reader,
             consumer,
             topic,
@@ -720,7 +720,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
             instance: None,
             annotation: None,
             transaction: None,
-        },
+        }),
         other => other,
     };
     for offset in [10, 20] {
@@ -748,7 +748,7 @@ fn a_log_is_cut_where_a_snapshot_of_all_that_is_true_begins() {
     world.ask(0, leave).unwrap();
     let (last, _) = world.join_with(0, "a", 1, None).unwrap();
     assert!(last > epoch);
-    let position = GroupRequest::Commit {
+    let position = GroupRequest::Commit(CommitOffset {
         reader: Reader::Group(other.clone()),
         consumer: None,
         topic: TOPIC,
@@ -759,7 +759,7 @@ fn a_log_is_cut_where_a_snapshot_of_all_that_is_true_begins() {
         instance: None,
         annotation: None,
         transaction: None,
-    };
+    });
     world.ask(0, position).unwrap();
     let commits = i64::try_from(3 * GROUP_LOG_SPARE_BYTES / GROUP_RECORD_FRAME_BYTES).unwrap();
     for offset in 0..commits {

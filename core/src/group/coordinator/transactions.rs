@@ -1,25 +1,30 @@
 //! The transactional ids of one coordinator: request handling, timeouts and log records.
 
-use super::{Action, Groups, Waiting};
+use super::Action;
+use super::round::Round;
 use crate::Mono;
 use crate::control::Ticket;
+use crate::control::image::Image;
 use crate::group::records::{self, Record};
 use crate::group::transactions::entry::{Entry, Progress, check_timeout};
 use crate::group::transactions::{
-    Ending, IDS_MAX, Operation, Outcome, TENANT_IDS_MAX, TransactionError, TransactionalId,
+    Description, Ending, IDS_MAX, Operation, Outcome, TENANT_IDS_MAX, TransactionError,
+    TransactionalId, WAIT_MS,
 };
 use crate::group::{GroupError, GroupReply};
 use crate::record::transaction::Marker;
-
+use crate::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The maximum number of requests that can wait for the markers of one transaction.
 const PARKED_MAX: usize = 64;
 
-/// A request that waits for markers.
+/// A request that has no response yet.
 #[derive(Debug)]
-struct Parked {
+struct Call {
     ticket: Ticket,
+    /// When the request stops waiting for markers.
     until: Mono,
     operation: Operation,
     /// The response to send once the markers are written. `None` if the request must be applied
@@ -27,6 +32,16 @@ struct Parked {
     outcome: Option<Outcome>,
 }
 
+impl Call {
+    /// Responds without waiting for the markers any longer. A decision is reported once it is
+    /// committed. The client of a blocked request must retry.
+    fn stop_waiting(self, next: &mut Round) {
+        let outcome = self.outcome.ok_or(TransactionError::Concurrent);
+        next.reply_idempotent(self.ticket, reply(outcome));
+    }
+}
+
+/// All transactional ids of one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     entries: BTreeMap<TransactionalId, Entry>,
@@ -38,10 +53,236 @@ pub(super) struct Transactions {
     /// the next tick. If a busy producer starts its next transaction before then, one write covers
     /// both changes.
     completed: BTreeSet<TransactionalId>,
-    parked: BTreeMap<TransactionalId, Vec<Parked>>,
+    /// The requests that wait for the markers of each id.
+    parked: BTreeMap<TransactionalId, Vec<Call>>,
+    /// The newest metadata.
+    image: Option<Arc<Image>>,
+    rules: Rules,
 }
 
 impl Transactions {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self {
+            rules,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn follow_topics(&mut self, image: &Arc<Image>) {
+        self.image = Some(Arc::clone(image));
+    }
+
+    /// Handles a request. The response is sent with the next round, unless the request must wait
+    /// for markers. In that case it is parked for up to [`WAIT_MS`].
+    pub(super) fn request(
+        &mut self,
+        now: Mono,
+        ticket: Ticket,
+        id: &TransactionalId,
+        operation: Operation,
+        next: &mut Round,
+    ) {
+        let call = Call {
+            ticket,
+            until: now + WAIT_MS,
+            operation,
+            outcome: None,
+        };
+        self.attempt(now, id, call, next);
+    }
+
+    fn attempt(&mut self, now: Mono, id: &TransactionalId, mut call: Call, next: &mut Round) {
+        if self.is_ahead_of_image(&call.operation) {
+            return next.reply_idempotent(call.ticket, Err(GroupError::Unavailable));
+        }
+
+        call.outcome = match self.apply(now, id, &call.operation, next) {
+            Err(cause) => return next.reply_idempotent(call.ticket, reply(Err(cause))),
+            Ok(Progress::Done(outcome)) => {
+                return next.reply_idempotent(call.ticket, reply(Ok(outcome)));
+            }
+            Ok(Progress::Decided(outcome)) => Some(outcome),
+            Ok(Progress::Blocked) => None,
+        };
+
+        let parked = self.parked.entry(id.clone()).or_default();
+        if parked.len() < PARKED_MAX {
+            parked.push(call);
+        } else {
+            call.stop_waiting(next);
+        }
+    }
+
+    /// Returns whether the operation adds a partition that this broker's image does not have yet.
+    /// Such a partition would look deleted when its marker is written.
+    fn is_ahead_of_image(&self, operation: &Operation) -> bool {
+        let Operation::Add(_, added) = operation else {
+            return false;
+        };
+        let Some(image) = &self.image else {
+            return false;
+        };
+        added
+            .partitions()
+            .any(|partition| image.partition(partition).is_none())
+    }
+
+    fn apply(
+        &mut self,
+        now: Mono,
+        id: &TransactionalId,
+        operation: &Operation,
+        next: &mut Round,
+    ) -> Result<Progress, TransactionError> {
+        let rules = self.rules;
+        if let Some(progress) = self.update(id, next, |entry| entry.apply(now, operation, rules)) {
+            return progress;
+        }
+
+        // Only a producer that starts can create a transactional id.
+        let Operation::Init {
+            timeout_ms,
+            random_id,
+            ..
+        } = *operation
+        else {
+            return Err(TransactionError::UnknownId);
+        };
+        check_timeout(timeout_ms)?;
+        if self.entries.len() >= IDS_MAX || self.has_tenant_used_its_share(id) {
+            return Err(TransactionError::TooManyIds);
+        }
+
+        let entry = Entry::new(now, random_id, timeout_ms);
+        let producer = entry.producer();
+        self.entries.insert(id.clone(), entry);
+        self.changed.insert(id.clone());
+        Ok(Progress::Done(Outcome::Producer(producer)))
+    }
+
+    fn has_tenant_used_its_share(&self, id: &TransactionalId) -> bool {
+        let image = self.image.as_ref();
+        let Some((_, tenant)) = image.and_then(|image| image.tenants.of(id.as_str())) else {
+            return false;
+        };
+        let Ok(first) = TransactionalId::try_from(tenant.prefix.as_str()) else {
+            return false;
+        };
+
+        let of_tenant = self
+            .entries
+            .range(first..)
+            .take_while(|(id, _)| id.as_str().starts_with(&tenant.prefix));
+        of_tenant.count() >= TENANT_IDS_MAX
+    }
+
+    /// Runs `change` on an entry, if it exists. If the entry changed, the next round writes it to
+    /// the log.
+    fn update<T>(
+        &mut self,
+        id: &TransactionalId,
+        next: &mut Round,
+        change: impl FnOnce(&mut Entry) -> T,
+    ) -> Option<T> {
+        let entry = self.entries.get_mut(id)?;
+        let was_decided = entry.marker().is_some();
+        let result = change(entry);
+
+        if std::mem::take(&mut entry.is_changed) {
+            self.changed.insert(id.clone());
+            if entry.is_incomplete() {
+                self.incomplete.insert(id.clone());
+            }
+            // The markers wait for the round that commits the decision. Otherwise a new
+            // coordinator could decide differently after some of them have been written.
+            if !was_decided {
+                next.endings.extend(ending(id, entry));
+            }
+        }
+        Some(result)
+    }
+
+    /// Completes a transaction, and continues the requests that waited for its markers.
+    pub(super) fn markers_written(
+        &mut self,
+        now: Mono,
+        id: &TransactionalId,
+        marker: Marker,
+        next: &mut Round,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(entry) = self.entries.get_mut(id) else {
+            return;
+        };
+        // A report about an earlier transaction must not complete the current one.
+        if entry.marker().is_none_or(|(awaited, _)| awaited != marker) {
+            return;
+        }
+
+        entry.complete(now);
+        let description = entry.describe(now);
+        self.incomplete.remove(id);
+        self.completed.insert(id.clone());
+
+        for call in self.parked.remove(id).unwrap_or_default() {
+            let outcome = match &call.outcome {
+                Some(Outcome::Described(_)) => Outcome::Described(description.clone()),
+                Some(outcome) => outcome.clone(),
+                None => {
+                    self.attempt(now, id, call, next);
+                    continue;
+                }
+            };
+            // Markers are written only after the decision is committed, so this reply needs no
+            // further round.
+            actions.push(Action::Reply {
+                ticket: call.ticket,
+                result: reply(Ok(outcome)),
+            });
+        }
+    }
+
+    /// Aborts the transactions that have timed out, and responds to the requests that have waited
+    /// for too long.
+    pub(super) fn tick(&mut self, now: Mono, next: &mut Round) {
+        self.changed.append(&mut self.completed);
+
+        for id in self.incomplete.clone() {
+            self.update(&id, next, |entry| entry.time_out(now));
+        }
+
+        for parked in self.parked.values_mut() {
+            for call in parked.extract_if(.., |call| call.until <= now) {
+                call.stop_waiting(next);
+            }
+        }
+    }
+
+    /// Deletes the transactional ids that have not been used for too long.
+    pub(super) fn expire(&mut self, now: Mono) {
+        let expired = self
+            .entries
+            .extract_if(.., |_, entry| entry.is_expired(now));
+        self.changed.extend(expired.map(|(id, _)| id));
+    }
+
+    /// Adds log records for the entries that changed.
+    pub(super) fn log_changes(&mut self, now: Mono, next: &mut Round) {
+        for id in std::mem::take(&mut self.changed) {
+            self.completed.remove(&id);
+            let stored = self.entries.get(&id).map(|entry| entry.stored(now));
+            next.records
+                .push(records::of_transaction(&id, stored.as_ref()));
+        }
+    }
+
+    pub(super) fn list(&self, now: Mono) -> Vec<(TransactionalId, Description)> {
+        self.entries
+            .iter()
+            .map(|(id, entry)| (id.clone(), entry.describe(now)))
+            .collect()
+    }
+
     pub(super) fn is_timed(&self) -> bool {
         !self.incomplete.is_empty() || !self.completed.is_empty()
     }
@@ -62,11 +303,13 @@ impl Transactions {
         self.entries
             .values_mut()
             .for_each(|entry| entry.resume(now, 0));
+
         let incomplete = self
             .entries
             .iter()
             .filter(|(_, entry)| entry.is_incomplete());
         self.incomplete = incomplete.map(|(id, _)| id.clone()).collect();
+
         self.incomplete
             .iter()
             .filter_map(|id| ending(id, &self.entries[id]))
@@ -79,44 +322,13 @@ impl Transactions {
         std::mem::take(&mut self.parked)
             .into_values()
             .flatten()
-            .map(|parked| parked.ticket)
+            .map(|call| call.ticket)
     }
 
     pub(super) fn all(&self, now: Mono) -> impl Iterator<Item = Record> {
         self.entries
             .iter()
             .map(move |(id, entry)| records::of_transaction(id, Some(&entry.stored(now))))
-    }
-
-    pub(super) fn take_changes(&mut self, now: Mono) -> impl Iterator<Item = Record> {
-        std::mem::take(&mut self.changed)
-            .into_iter()
-            .map(move |id| {
-                self.completed.remove(&id);
-                records::of_transaction(
-                    &id,
-                    self.entries
-                        .get(&id)
-                        .map(|entry| entry.stored(now))
-                        .as_ref(),
-                )
-            })
-    }
-
-    pub(super) fn expire(&mut self, now: Mono) {
-        self.changed.extend(
-            self.entries
-                .extract_if(.., |_, entry| entry.is_expired(now))
-                .map(|(id, _)| id),
-        );
-    }
-
-    pub(super) fn list(&self, now: Mono) -> GroupReply {
-        let all = self
-            .entries
-            .iter()
-            .map(|(id, entry)| (id.clone(), entry.describe(now)));
-        GroupReply::Transactions { all: all.collect() }
     }
 }
 
@@ -133,187 +345,4 @@ fn reply(outcome: Result<Outcome, TransactionError>) -> Result<GroupReply, Group
     outcome
         .map(|outcome| GroupReply::Transaction { outcome })
         .map_err(|cause| GroupError::Transaction { cause })
-}
-
-impl Groups {
-    /// Handles a transaction request. The response is sent with the next round, unless the request
-    /// must wait for markers. In that case it is parked, with `until` as its deadline.
-    pub(super) fn transaction(
-        &mut self,
-        now: Mono,
-        (ticket, until): (Ticket, Mono),
-        id: &TransactionalId,
-        operation: Operation,
-    ) {
-        if self.is_ahead_of_image(&operation) {
-            return self.answer_later(ticket, Err(GroupError::Unavailable));
-        }
-        let outcome = match self.apply(now, id, &operation) {
-            Err(cause) => return self.answer_later(ticket, reply(Err(cause))),
-            Ok(Progress::Done(outcome)) => return self.answer_later(ticket, reply(Ok(outcome))),
-            Ok(Progress::Decided(outcome)) => Some(outcome),
-            Ok(Progress::Blocked) => None,
-        };
-        let (new, parked) = (
-            Parked {
-                ticket,
-                until,
-                operation,
-                outcome,
-            },
-            self.transactions.parked.entry(id.clone()).or_default(),
-        );
-        if parked.len() < PARKED_MAX {
-            parked.push(new)
-        } else {
-            self.stop_waiting(new)
-        }
-    }
-
-    /// Returns whether the operation adds a partition that this broker's image does not have yet.
-    /// Such a partition would look deleted when its marker is written.
-    fn is_ahead_of_image(&self, operation: &Operation) -> bool {
-        let (Operation::Add(_, more), Some(image)) = (operation, self.work.image()) else {
-            return false;
-        };
-        more.partitions().any(|at| image.partition(at).is_none())
-    }
-
-    fn apply(
-        &mut self,
-        now: Mono,
-        id: &TransactionalId,
-        operation: &Operation,
-    ) -> Result<Progress, TransactionError> {
-        let rules = self.rules;
-        if let Some(progress) = self.change(id, |entry| entry.apply(now, operation, rules)) {
-            return progress;
-        }
-        let Operation::Init {
-            timeout_ms,
-            random_id,
-            ..
-        } = *operation
-        else {
-            return Err(TransactionError::UnknownId);
-        };
-        check_timeout(timeout_ms)?;
-        if self.transactions.entries.len() >= IDS_MAX || self.has_tenant_used_its_share(id) {
-            return Err(TransactionError::TooManyIds);
-        }
-        self.transactions
-            .entries
-            .insert(id.clone(), Entry::new(now, random_id, timeout_ms));
-        let producer = self
-            .change(id, |entry| entry.producer())
-            .ok_or(TransactionError::UnknownId)?;
-        Ok(Progress::Done(Outcome::Producer(producer)))
-    }
-
-    fn has_tenant_used_its_share(&self, id: &TransactionalId) -> bool {
-        let Some((_, tenant)) = self
-            .work
-            .image()
-            .and_then(|image| image.tenants.of(id.as_str()))
-        else {
-            return false;
-        };
-        let Ok(first) = TransactionalId::try_from(tenant.prefix.as_str()) else {
-            return false;
-        };
-        let from = self.transactions.entries.range(first..);
-        from.take_while(|(id, _)| id.as_str().starts_with(&tenant.prefix))
-            .count()
-            >= TENANT_IDS_MAX
-    }
-
-    /// Runs `work` on an entry. If the entry changed, the next round writes it to the log. If
-    /// `work` decided the transaction, that round also starts writing the transaction's markers.
-    fn change<T>(&mut self, id: &TransactionalId, work: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        let all = &mut self.transactions;
-        let entry = all.entries.get_mut(id)?;
-        let was_decided = entry.marker().is_some();
-        let result = work(entry);
-        if std::mem::take(&mut entry.is_changed) {
-            all.changed.insert(id.clone());
-            all.incomplete
-                .extend(entry.is_incomplete().then(|| id.clone()));
-            self.next
-                .endings
-                .extend(ending(id, entry).filter(|_| !was_decided));
-        }
-        Some(result)
-    }
-
-    fn answer_later(&mut self, ticket: Ticket, result: Result<GroupReply, GroupError>) {
-        // Every operation is idempotent, so a failed round need not report an unknown outcome.
-        self.next.replies.push(Waiting {
-            ticket,
-            result,
-            changes: false,
-        });
-    }
-
-    fn stop_waiting(&mut self, parked: Parked) {
-        self.answer_later(
-            parked.ticket,
-            reply(parked.outcome.ok_or(TransactionError::Concurrent)),
-        );
-    }
-
-    pub(super) fn markers_written(
-        &mut self,
-        now: Mono,
-        (id, marker): (&TransactionalId, Marker),
-        actions: &mut Vec<Action>,
-    ) {
-        let all = &mut self.transactions;
-        let is_awaited =
-            |entry: &&mut Entry| entry.marker().is_some_and(|(awaited, _)| awaited == marker);
-        let Some(entry) = all.entries.get_mut(id).filter(is_awaited) else {
-            return;
-        };
-        entry.complete(now);
-        let description = entry.describe(now);
-        all.incomplete.remove(id);
-        all.completed.insert(id.clone());
-        for Parked {
-            ticket,
-            until,
-            operation,
-            outcome,
-        } in all.parked.remove(id).unwrap_or_default()
-        {
-            let outcome = match outcome {
-                Some(Outcome::Described(_)) => Outcome::Described(description.clone()),
-                Some(outcome) => outcome,
-                None => {
-                    self.transaction(now, (ticket, until), id, operation);
-                    continue;
-                }
-            };
-            // Markers are written only after the decision is committed, so this reply needs no
-            // further round.
-            actions.push(Action::Reply {
-                ticket,
-                result: reply(Ok(outcome)),
-            });
-        }
-    }
-
-    pub(super) fn tick_transactions(&mut self, now: Mono) {
-        let all = &mut self.transactions;
-        all.changed.append(&mut all.completed);
-        let overdue = all
-            .parked
-            .values_mut()
-            .flat_map(|parked| parked.extract_if(.., |it| it.until <= now));
-        let overdue: Vec<_> = overdue.collect();
-        for id in all.incomplete.clone() {
-            self.change(&id, |entry| entry.time_out(now));
-        }
-        overdue
-            .into_iter()
-            .for_each(|parked| self.stop_waiting(parked));
-    }
 }

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::Mono;
 use crate::group::records::{self, Record};
+use crate::group::session::Session;
 use crate::group::{GroupError, GroupMember};
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
@@ -48,12 +49,7 @@ pub(in crate::group) struct Member {
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
-    expires: Mono,
-    /// Whether the member has sent nothing but commits since this coordinator took over. These
-    /// commits do not renew its session, because a client keeps retrying commits even after it has
-    /// abandoned its membership.
-    #[serde(skip)]
-    awaits_heartbeat: bool,
+    session: Session,
     /// The size of the member's log record.
     #[serde(skip)]
     bytes: usize,
@@ -120,8 +116,7 @@ impl Group {
     /// had not finished.
     pub(in crate::group) fn begin(&mut self, now: Mono) {
         for member in self.members.values_mut() {
-            member.expires = now + member.session_ms;
-            member.awaits_heartbeat = true;
+            member.session = Session::inherited(now, member.session_ms);
         }
 
         if self.header.state != State::Stable {
@@ -138,7 +133,7 @@ impl Group {
                 State::Completing => leader.as_ref() == Some(name),
                 State::Stable => false,
             };
-            member.expires <= now || (is_late && is_awaited)
+            member.session.expires <= now || (is_late && is_awaited)
         });
     }
 
@@ -171,17 +166,15 @@ impl Group {
         let known = self.members.get(&name);
         let session_ms = session_ms.clamp(GROUP_SESSION_MS_MIN, GROUP_SESSION_MS_MAX);
         let share = known.map(|known| known.share.clone()).unwrap_or_default();
-        let (has_joined, is_unaware, expires) = (false, false, now + session_ms);
         let member = Member {
             profile,
             protocols,
             session_ms,
             rebalance_ms,
             share,
-            has_joined,
-            is_unaware,
-            expires,
-            awaits_heartbeat: false,
+            has_joined: false,
+            is_unaware: false,
+            session: Session::new(now, session_ms),
             bytes: 0,
         };
         let member = member.measured()?;
@@ -320,9 +313,8 @@ impl Group {
         now: Mono,
         (id, generation): (&ConsumerId, i32),
     ) -> Result<(), GroupError> {
-        if !self.member(id)?.awaits_heartbeat {
-            self.renew(now, id)?;
-        }
+        let member = self.member(id)?;
+        member.session.renew_by_commit(now, member.session_ms);
         self.check(generation, State::Completing)
     }
 
@@ -358,8 +350,7 @@ impl Group {
 
     fn renew(&mut self, now: Mono, id: &ConsumerId) -> Result<&mut Member, GroupError> {
         let member = self.member(id)?;
-        member.expires = now + member.session_ms;
-        member.awaits_heartbeat = false;
+        member.session = Session::new(now, member.session_ms);
         Ok(member)
     }
 
@@ -517,7 +508,7 @@ impl Group {
             GroupMember {
                 consumer: name.clone(),
                 assigned: share.partitions.iter().copied().collect(),
-                expires_in_ms: member.expires.saturating_sub(now),
+                expires_in_ms: member.session.expires.saturating_sub(now),
                 details: details.then(|| MemberDetails {
                     profile: Some(member.profile.clone()),
                     opaque: Some((input, share.bytes.clone())),

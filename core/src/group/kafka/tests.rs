@@ -8,7 +8,7 @@ use crate::Mono;
 use crate::control::Ticket;
 use crate::group::coordinator::{Action, Groups, Input};
 use crate::group::records::Record;
-use crate::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
+use crate::group::{CommitOffset, GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
 use crate::ids::GroupId;
 use crate::rules::Rules;
 
@@ -113,7 +113,7 @@ impl World {
         at: (TopicId, u32),
     ) -> Result<(), GroupError> {
         let (consumer, instance) = member.map(split).unzip();
-        let commit = GroupRequest::Commit {
+        let commit = GroupRequest::Commit(CommitOffset {
             reader: Reader::Group(group()),
             consumer,
             topic: at.0,
@@ -127,7 +127,7 @@ impl World {
                 leader_epoch: Some(3),
             }),
             transaction: None,
-        };
+        });
         self.ask(commit).map(drop)
     }
 

@@ -71,7 +71,7 @@ impl Membership {
             };
             let expires = subscriber
                 .map(|it| it.expires)
-                .or(joined().map(|(_, member)| member.expires).max());
+                .or(joined().map(|(_, member)| member.session.expires).max());
             GroupMember {
                 consumer: name.clone(),
                 assigned: assigned.into_iter().collect(),

@@ -7,7 +7,7 @@
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
-use crate::group::kafka::{Heartbeat, Outcome, Partitions, Subscription, UNIFORM};
+use crate::group::kafka::{Assigned, Heartbeat, Outcome, Partitions, Subscription, UNIFORM};
 use crate::group::{GroupError, Held};
 use crate::ids::{ConsumerId, TopicId};
 use crate::limits::GROUP_RECORD_BYTES_MAX;
@@ -92,11 +92,11 @@ impl Membership {
         if profile.assignor.is_empty() {
             profile.assignor = UNIFORM.to_owned();
         }
-        let left = Outcome::Assigned {
+        let left = Outcome::Assigned(Assigned {
             epoch: heartbeat.epoch,
             partitions: None,
             is_waiting: false,
-        };
+        });
         let before = self.kafka.get(&name).cloned();
         let outcome = match heartbeat.epoch {
             AWAY if name != profile.id => {
@@ -262,10 +262,10 @@ impl Membership {
             .unwrap_or(now + subscriber.rebalance_ms);
         subscriber.revoke_by = (assigned != told).then_some(deadline);
 
-        Outcome::Assigned {
+        Outcome::Assigned(Assigned {
             epoch: subscriber.epoch(),
             is_waiting: !target.is_subset(&assigned),
             partitions: Some(told),
-        }
+        })
     }
 }

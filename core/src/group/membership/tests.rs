@@ -201,8 +201,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
                 assigned: BTreeMap::new(),
                 instance: None,
                 session_ms: None,
-                expires: 0,
-                awaits_heartbeat: false,
+                session: Session::default(),
             },
         )
     };

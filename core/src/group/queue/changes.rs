@@ -93,7 +93,8 @@ impl Changes {
 
     /// Adds the errors of these jobs, and returns as many records as are needed to hold them.
     fn with_errors<'a>(self, jobs: impl Iterator<Item = (&'a Offset, &'a Open)>) -> Vec<Self> {
-        let (mut records, mut last) = (Vec::new(), self);
+        let mut records = Vec::new();
+        let mut last = self;
         for (offset, error) in
             jobs.filter_map(|(offset, open)| Some((*offset, open.error.as_deref()?)))
         {
@@ -124,6 +125,7 @@ impl Queue {
             self.finished.clear();
             return self.whole(now);
         }
+
         let mut changes = Changes {
             skipped: self.skipped(),
             ..Changes::default()
@@ -153,9 +155,10 @@ impl Queue {
         let mut all = Changes {
             whole: true,
             deliveries: Some(self.deliveries),
+            first_delivery: self.first_delivery,
+            skipped: self.skipped(),
             ..Changes::default()
         };
-        (all.first_delivery, all.skipped) = (self.first_delivery, self.skipped());
         all.done.push((0, self.floor));
         all.done
             .extend(self.done.iter().map(|(from, end)| (*from, end - from)));
@@ -185,6 +188,7 @@ impl Queue {
         self.begun = true;
         self.logged = true;
         self.deliveries = self.deliveries.max(changes.deliveries.unwrap_or_default());
+
         for (from, count) in changes.done {
             let end = from.saturating_add(count);
             self.finish_quietly(from, end);
@@ -192,32 +196,29 @@ impl Queue {
                 self.open.remove(&offset);
             }
         }
+
         for (from, count, first, attempt) in changes.out {
             for index in 0..count {
-                self.restore(
-                    from + index,
-                    (first + index, attempt, false),
-                    State::Out { until: 0 },
-                );
+                let job = Open::new(first + index, attempt, State::Out { until: 0 });
+                self.restore(from + index, job);
             }
         }
         for (offset, delivery, attempt, wait_ms, alone) in changes.waiting {
             let until = wait_ms.saturating_sub(age_ms);
-            self.restore(offset, (delivery, attempt, alone), State::Waiting { until });
+            let job = Open::new(delivery, attempt, State::Waiting { until });
+            self.restore(offset, Open { alone, ..job });
         }
         for (offset, delivery, attempt, reason, by_worker) in changes.dying {
-            self.restore(
-                offset,
-                (delivery, attempt, false),
-                State::Dying {
-                    by_worker,
-                    until: 0,
-                },
-            );
+            let state = State::Dying {
+                by_worker,
+                until: 0,
+            };
+            self.restore(offset, Open::new(delivery, attempt, state));
             if !reason.is_empty() {
                 self.note_error(offset, &reason);
             }
         }
+
         // Keep the errors from before this full-state record. The coordinator may have failed
         // before it wrote the follow-up records that hold the remaining errors.
         for (offset, earlier) in before {
@@ -234,30 +235,20 @@ impl Queue {
                 .into_iter()
                 .for_each(|offset| self.note_error(offset, &text));
         }
+
         self.new_errors.clear();
         self.seen = self.floor;
     }
 
-    fn restore(
-        &mut self,
-        offset: Offset,
-        (delivery, attempt, alone): (u64, u32, bool),
-        state: State,
-    ) {
-        self.deliveries = self.deliveries.max(delivery);
-        self.first_delivery = Some(
-            self.first_delivery
-                .map_or(delivery, |first| first.min(delivery)),
-        );
-        let error = self.open.remove(&offset).and_then(|open| open.error);
-        self.open.insert(
-            offset,
-            Open {
-                alone,
-                error,
-                ..Open::new(delivery, attempt, state)
-            },
-        );
+    /// Replaces an open job with its logged state. Its error is kept, because errors are logged
+    /// separately.
+    fn restore(&mut self, offset: Offset, mut job: Open) {
+        self.deliveries = self.deliveries.max(job.delivery);
+        let first = self.first_delivery.get_or_insert(job.delivery);
+        *first = job.delivery.min(*first);
+
+        job.error = self.open.remove(&offset).and_then(|open| open.error);
+        self.open.insert(offset, job);
     }
 
     /// Starts the timers after the log is replayed. Jobs in flight get a full new timeout, because

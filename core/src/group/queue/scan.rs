@@ -54,36 +54,45 @@ impl Queue {
         if from != self.seen {
             return;
         }
+
         self.at_end = !found.more;
         self.unreachable = false;
-        // A leader that runs an older release reports no timestamps. The scan then counts as caught
-        // up, so that it does not hold back other partitions.
+        // Records without timestamps cannot be ordered across partitions. The scan then counts as
+        // caught up, so that it does not hold back other partitions.
         self.caught_up |= !found.more || (found.times.is_empty() && !found.records.is_empty());
+
         if found.log_start > self.floor {
             self.lose_before(found.log_start);
         }
         self.counted.filtered += self.count_new(&found.filtered);
         self.counted.skipped_dead_letters += self.count_new(&found.skipped_dead_letters);
-        let (mut at, mut published_ms) = (from, self.seen_ms.unwrap_or_default());
+
+        let mut next = from;
+        let mut published_ms = self.seen_ms.unwrap_or_default();
         let mut times = found.times.iter().peekable();
         for (offset, key) in &found.records {
-            self.pass_over(at, *offset);
-            at = offset + 1;
+            self.pass_over(next, *offset);
+            next = offset + 1;
             while let Some((_, ms)) = times.next_if(|(since, _)| since <= offset) {
                 published_ms = published_ms.max(*ms);
             }
             if self.is_finished(*offset) {
                 continue;
             }
+
+            // The log does not store keys, so an open job learns its key from the scan.
             let key = key.filter(|_| ordered);
             if let Some(open) = self.open.get_mut(offset) {
                 open.key = key;
-                key.into_iter().for_each(|key| self.occupy(key));
+                if let Some(key) = key {
+                    self.occupy(key);
+                }
             } else {
                 self.offer(*offset, key.map(|key| Keyed { key, published_ms }));
             }
         }
-        self.pass_over(at, found.next);
+        self.pass_over(next, found.next);
+
         self.seen = self.seen.max(found.next);
         self.seen_ms = Some(times.fold(published_ms, |newest, (_, ms)| newest.max(*ms)));
         self.begun = true;
@@ -93,7 +102,9 @@ impl Queue {
     /// scan counts nothing twice.
     fn count_new(&self, ranges: &[(Offset, Offset)]) -> u64 {
         let count = |(from, end): &(Offset, Offset)| {
-            let (from, end) = (self.floor.max(*from), self.floor.max(*end).max(*from));
+            let from = self.floor.max(*from);
+            let end = from.max(*end);
+
             let done = self
                 .done
                 .range(..end)
@@ -123,15 +134,14 @@ impl Queue {
     /// Discards all scan results, so that the scan restarts as it would on a new coordinator. This
     /// is needed when there is a change in which records are selected or how they are ordered.
     pub(in crate::group) fn reset_peek(&mut self) {
-        (
-            self.is_peeking,
-            self.at_end,
-            self.unreachable,
-            self.caught_up,
-        ) = (false, false, false, false);
+        self.is_peeking = false;
+        self.at_end = false;
+        self.unreachable = false;
+        self.caught_up = false;
         self.attached = true;
         self.seen = self.floor;
         self.seen_ms = None;
+
         self.free.clear();
         self.keys.clear();
         self.touched.clear();

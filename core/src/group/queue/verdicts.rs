@@ -2,7 +2,7 @@
 
 use super::{Open, Queue, State};
 use crate::Mono;
-use crate::group::work::{DeadLetterOutcome, Settings};
+use crate::group::work::{DeadLetter, DeadLetterOutcome, Receipt, Settings};
 use crate::ids::Offset;
 use crate::limits::WORK_DEAD_LETTER_RETRY_MS;
 
@@ -47,15 +47,22 @@ impl Queue {
     pub(in crate::group) fn judge(
         &mut self,
         now: Mono,
-        (offset, delivery): (Offset, u64),
+        receipt: Receipt,
         handling: Handling<'_>,
         settings: &Settings,
     ) -> bool {
+        let Receipt {
+            offset, delivery, ..
+        } = receipt;
+
+        // A repeated verdict on a finished job succeeds, unless its receipt is from before a reset
+        // or from another topic.
         if self.is_finished(offset) {
             return self
                 .first_delivery
                 .is_none_or(|first| (first..=self.deliveries).contains(&delivery));
         }
+
         let Some(open) = self
             .open
             .get(&offset)
@@ -66,10 +73,12 @@ impl Queue {
         let is_out = match open.state {
             State::Out { .. } => true,
             State::Waiting { .. } => false,
+            // Only a repeat of a verdict that gives up on the job is still valid.
             State::Dying { .. } => {
                 return matches!(handling, Handling::Dead { .. } | Handling::Retry { .. });
             }
         };
+
         let attempt = open.attempt;
         match handling {
             Handling::Done => self.close(offset),
@@ -79,14 +88,11 @@ impl Queue {
             // A worker that timed out may still renew the job. A worker that reported a failure or
             // released the job may not.
             Handling::Renew if is_out || (open.alone && !open.untried) => {
-                self.set(
-                    offset,
-                    State::Out {
-                        until: now + settings.ack_wait_ms.max(open.granted_ms),
-                    },
-                );
+                let until = now + settings.ack_wait_ms.max(open.granted_ms);
+                self.set(offset, State::Out { until });
             }
             Handling::Renew => {}
+            // The job is already waiting, so this verdict is repeated or late.
             Handling::Retry { .. } | Handling::Back if !is_out => {}
             Handling::Retry { reason, .. } if attempt >= settings.max_attempts => {
                 self.give_up(offset, reason, false);
@@ -96,6 +102,7 @@ impl Queue {
                 self.note_error(offset, reason);
                 self.wait(offset, until, false);
             }
+            // No worker has tried the job, so the attempt is not counted and there is no backoff.
             Handling::Back => {
                 let alone = self.open.get_mut(&offset).is_some_and(|open| {
                     open.attempt = open.attempt.saturating_sub(1);
@@ -116,10 +123,10 @@ impl Queue {
             self.counted.expired += 1;
             return self.close(offset);
         }
-        self.open
-            .get_mut(&offset)
-            .into_iter()
-            .for_each(|open| open.attempt = attempts);
+
+        if let Some(open) = self.open.get_mut(&offset) {
+            open.attempt = attempts;
+        }
         self.give_up(
             offset,
             "the record was removed from the log before it could be retried",
@@ -128,29 +135,25 @@ impl Queue {
     }
 
     fn wait(&mut self, offset: Offset, until: Mono, alone: bool) {
-        self.open
-            .get_mut(&offset)
-            .into_iter()
-            .for_each(|open| open.alone = alone);
+        if let Some(open) = self.open.get_mut(&offset) {
+            open.alone = alone;
+        }
         self.set(offset, State::Waiting { until });
     }
 
     fn give_up(&mut self, offset: Offset, reason: &str, by_worker: bool) {
         self.note_error(offset, reason);
-        self.set(
-            offset,
-            State::Dying {
-                by_worker,
-                until: Mono::MAX,
-            },
-        );
+
+        // There is no deadline while the write is in flight. Its outcome sets one if it fails.
+        let until = Mono::MAX;
+        self.set(offset, State::Dying { by_worker, until });
         self.dying.push(offset);
     }
 
     /// Applies expired deadlines: workers that timed out lose their jobs, and failed jobs become
     /// available for redelivery. Returns whether any deadline had expired.
     pub(in crate::group) fn pass_time(&mut self, now: Mono, settings: &Settings) -> bool {
-        let mut any = false;
+        let mut has_expired = false;
         while let Some((until, offset)) = self
             .times
             .first()
@@ -158,7 +161,8 @@ impl Queue {
             .filter(|(until, _)| *until <= now)
         {
             self.times.remove(&(until, offset));
-            any = true;
+            has_expired = true;
+
             let Some(Open {
                 attempt,
                 alone,
@@ -191,56 +195,50 @@ impl Queue {
                 State::Dying { .. } => self.dying.push(offset),
             }
         }
-        any
+        has_expired
     }
 
     /// Returns the jobs to dead-letter now. Each is returned once.
     pub(in crate::group) fn take_dying(&mut self) -> Vec<Dying> {
-        let dying = std::mem::take(&mut self.dying).into_iter();
-        let told = dying.filter_map(|offset| {
-            let Open {
-                delivery,
-                attempt,
-                state,
-                error,
-                ..
-            } = self.open.get(&offset)?;
-            let State::Dying { by_worker, .. } = state else {
-                return None;
+        let mut jobs = Vec::new();
+        for offset in std::mem::take(&mut self.dying) {
+            let Some(open) = self.open.get(&offset) else {
+                continue;
             };
-            let (delivery, attempts, by_worker) = (*delivery, *attempt, *by_worker);
-            let successor = self.successor(offset);
-            let reason = error.as_deref().unwrap_or_default().to_owned();
-            Some(Dying {
+            let State::Dying { by_worker, .. } = open.state else {
+                continue;
+            };
+
+            jobs.push(Dying {
                 offset,
-                delivery,
-                attempts,
-                reason,
+                delivery: open.delivery,
+                attempts: open.attempt,
+                reason: open.error.as_deref().unwrap_or_default().to_owned(),
                 by_worker,
-                successor,
-            })
-        });
-        told.collect()
+                successor: self.successor(offset),
+            });
+        }
+        jobs
     }
 
     /// Applies the outcome of a dead-letter write.
     pub(in crate::group) fn dead_letter_written(
         &mut self,
         now: Mono,
-        (offset, delivery): (Offset, u64),
+        dead_letter: &DeadLetter,
         outcome: DeadLetterOutcome,
         settings: &Settings,
     ) {
-        let Some(open) = self
-            .open
-            .get(&offset)
-            .filter(|open| open.delivery == delivery)
-        else {
+        // The job may have expired or been reset while the write was in flight.
+        let offset = dead_letter.offset;
+        let open = self.open.get(&offset);
+        let Some(open) = open.filter(|open| open.delivery == dead_letter.delivery) else {
             return;
         };
         let State::Dying { by_worker, .. } = open.state else {
             return;
         };
+
         match outcome {
             DeadLetterOutcome::Done => {
                 self.counted.dead += 1;
@@ -250,13 +248,10 @@ impl Queue {
                 self.counted.expired += 1;
                 self.close(offset);
             }
-            DeadLetterOutcome::Later => self.set(
-                offset,
-                State::Dying {
-                    by_worker,
-                    until: now + WORK_DEAD_LETTER_RETRY_MS,
-                },
-            ),
+            DeadLetterOutcome::Later => {
+                let until = now + WORK_DEAD_LETTER_RETRY_MS;
+                self.set(offset, State::Dying { by_worker, until });
+            }
             DeadLetterOutcome::Never => self.wait(offset, now + settings.backoff.max_ms, false),
         }
     }

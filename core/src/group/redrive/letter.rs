@@ -58,10 +58,8 @@ impl Letter {
         }
         let source_partition: u32 = text(PARTITION_HEADER)?.parse().ok()?;
         let source_offset: Offset = text(OFFSET_HEADER)?.parse().ok()?;
-        let (published, id) = (
-            text(PUBLISHED_HEADER).unwrap_or_default(),
-            text(ID_HEADER).unwrap_or_default(),
-        );
+        let published = text(PUBLISHED_HEADER).unwrap_or_default();
+        let id = text(ID_HEADER).unwrap_or_default();
         let reason = text(REASON_HEADER).unwrap_or_default();
         let mut batch = BatchBuilder::new();
         batch.push(record.key, record.headers, record.kind, record.value);

@@ -9,6 +9,7 @@ use crate::Mono;
 use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The highest epoch that a producer gets. The epoch above it is reserved for the marker that
 /// fences that producer.
@@ -50,6 +51,21 @@ pub(in crate::group) struct Entry {
     pub(in crate::group) is_changed: bool,
 }
 
+/// How a transaction ends.
+#[derive(Clone, Copy)]
+struct Decision {
+    commits: bool,
+    /// Whether the markers carry a higher epoch, which fences the producer's current one.
+    raises_epoch: bool,
+}
+
+/// An abort that the producer did not request. The new epoch rejects its further writes, so that it
+/// learns of the abort.
+const FORCED_ABORT: Decision = Decision {
+    commits: false,
+    raises_epoch: true,
+};
+
 pub(in crate::group) fn check_timeout(timeout_ms: u64) -> Result<(), TransactionError> {
     if (1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
         Ok(())
@@ -73,7 +89,7 @@ impl Entry {
             participants: Participants::default(),
             age_ms: 0,
             counted_at: now,
-            is_changed: true,
+            is_changed: false,
         }
     }
 
@@ -97,7 +113,8 @@ impl Entry {
     /// Continues counting the age from `now` on a different clock. `passed_ms` is time that elapsed
     /// between the two clocks, and is added to the age.
     pub(in crate::group) fn resume(&mut self, now: Mono, passed_ms: u64) {
-        (self.age_ms, self.counted_at) = (self.age_ms.saturating_add(passed_ms), now);
+        self.age_ms = self.age_ms.saturating_add(passed_ms);
+        self.counted_at = now;
     }
 
     pub(in crate::group) fn stored(&self, now: Mono) -> Self {
@@ -108,33 +125,23 @@ impl Entry {
     }
 
     pub(in crate::group) fn describe(&self, now: Mono) -> Description {
-        let Self {
-            producer,
-            state,
-            timeout_ms,
-            ..
-        } = *self;
-        let open_ms = self.is_incomplete().then(|| self.age_at(now));
         Description {
-            producer,
-            state,
-            timeout_ms,
-            open_ms,
+            producer: self.producer,
+            state: self.state,
+            timeout_ms: self.timeout_ms,
+            open_ms: self.is_incomplete().then(|| self.age_at(now)),
             participants: self.participants.clone(),
         }
     }
 
     /// Returns the marker that must be written, and the participants that must receive it.
     pub(in crate::group) fn marker(&self) -> Option<(Marker, &Participants)> {
-        let commits = self.state == State::PrepareCommit;
-        Some((
-            Marker {
-                producer: self.marked?,
-                commits,
-                number: Some(self.number),
-            },
-            &self.participants,
-        ))
+        let marker = Marker {
+            producer: self.marked?,
+            commits: self.state == State::PrepareCommit,
+            number: Some(self.number),
+        };
+        Some((marker, &self.participants))
     }
 
     pub(in crate::group) fn apply(
@@ -149,26 +156,33 @@ impl Entry {
                 current,
                 ..
             } => self.init(now, timeout_ms, current),
-            Operation::Add(producer, ref more) => self
-                .check(producer, rules)
-                .and_then(|()| self.add(now, more)),
-            Operation::Verify(producer, ref asked) => {
+            Operation::Add(producer, ref added) => {
                 self.check(producer, rules)?;
-                let belongs = self.state == State::Ongoing && self.participants.has_all(asked);
-                if belongs {
-                    Ok(Progress::Done(Outcome::Member(self.number)))
-                } else {
-                    Err(InvalidState)
+                self.add(now, added)
+            }
+            Operation::Verify(producer, ref participants) => {
+                self.check(producer, rules)?;
+                if self.state != State::Ongoing || !self.participants.has_all(participants) {
+                    return Err(InvalidState);
                 }
+                Ok(Progress::Done(Outcome::Member(self.number)))
             }
             Operation::End {
                 producer,
                 commits,
                 raises_epoch,
-            } => self.end(now, producer, (commits, raises_epoch), rules),
+            } => {
+                let decision = Decision {
+                    commits,
+                    raises_epoch,
+                };
+                self.end(now, producer, decision, rules)
+            }
             Operation::Abort(producer) if self.state == State::Ongoing => {
-                producer.map_or(Ok(()), |producer| self.check(producer, rules))?;
-                self.decide(false, true);
+                if let Some(producer) = producer {
+                    self.check(producer, rules)?;
+                }
+                self.decide(FORCED_ABORT);
                 Ok(Progress::Decided(Outcome::Described(self.describe(now))))
             }
             Operation::Abort(_) | Operation::Describe => {
@@ -180,29 +194,30 @@ impl Entry {
     /// Aborts a transaction that has been open for too long.
     pub(in crate::group) fn time_out(&mut self, now: Mono) {
         if self.state == State::Ongoing && self.age_at(now) >= self.timeout_ms {
-            self.decide(false, true);
+            self.decide(FORCED_ABORT);
         }
     }
 
     /// Completes the decided transaction. This need not be logged immediately, because writing the
     /// markers again is harmless.
     pub(in crate::group) fn complete(&mut self, now: Mono) {
-        let commits = self.state == State::PrepareCommit;
-        self.enter(
-            now,
-            if commits {
-                State::CompleteCommit
-            } else {
-                State::CompleteAbort
-            },
-        );
-        (self.marked, self.participants) = Default::default();
+        let state = if self.state == State::PrepareCommit {
+            State::CompleteCommit
+        } else {
+            State::CompleteAbort
+        };
+        self.enter(now, state);
+        self.marked = None;
+        self.participants = Participants::default();
     }
 
     fn enter(&mut self, now: Mono, state: State) {
-        (self.state, self.age_ms, self.counted_at) = (state, 0, now);
+        self.state = state;
+        self.age_ms = 0;
+        self.counted_at = now;
     }
 
+    /// Checks that a request comes from the current producer in its current epoch.
     fn check(&self, producer: ProducerEpoch, rules: Rules) -> Result<(), TransactionError> {
         let is_same_id = producer.id == self.producer.id;
         if producer == self.producer
@@ -210,6 +225,7 @@ impl Entry {
         {
             return Ok(());
         }
+
         let was_known = is_same_id
             || self
                 .previous
@@ -224,52 +240,65 @@ impl Entry {
         current: Option<ProducerEpoch>,
     ) -> Result<Progress, TransactionError> {
         check_timeout(timeout_ms)?;
-        let is_repeat = current.is_some() && current == self.previous;
-        if !is_repeat && current.is_some_and(|current| current != self.producer) {
+
+        // A running producer that missed its new epoch still sends the previous one.
+        let is_retry = current.is_some() && current == self.previous;
+        if !is_retry && current.is_some_and(|current| current != self.producer) {
             return Err(Fenced);
         }
+
+        // The abort raises the epoch. Setting `previous` makes this request a retry when it is
+        // applied again after the markers, if it comes from the running producer. For a new
+        // producer it clears `previous`, so that the old one stays fenced.
         if self.state == State::Ongoing {
-            self.decide(false, true);
+            self.decide(FORCED_ABORT);
             self.previous = current;
         }
         if self.marked.is_some() {
             return Ok(Progress::Blocked);
         }
-        if !is_repeat {
+
+        if !is_retry {
             self.raise_epoch();
         }
-        (self.previous, self.timeout_ms, self.is_changed) = (current, timeout_ms, true);
+        self.previous = current;
+        self.timeout_ms = timeout_ms;
+        self.is_changed = true;
         self.enter(now, State::Empty);
         Ok(Progress::Done(Outcome::Producer(self.producer)))
     }
 
-    fn add(&mut self, now: Mono, more: &Participants) -> Result<Progress, TransactionError> {
+    fn add(&mut self, now: Mono, added: &Participants) -> Result<Progress, TransactionError> {
+        // An entry holds one transaction, so the next one waits until this one has its markers.
         if self.marked.is_some() {
             return Ok(Progress::Blocked);
         }
+
         let known = &self.participants;
-        let partitions = known
-            .topics
-            .values()
-            .map(std::collections::BTreeSet::len)
-            .sum::<usize>()
-            + more.partitions().filter(|at| !known.has(*at)).count();
-        if partitions > PARTITIONS_MAX || known.groups.union(&more.groups).count() > GROUPS_MAX {
+        let known_partitions: usize = known.topics.values().map(BTreeSet::len).sum();
+        let new_partitions = added.partitions().filter(|at| !known.has(*at)).count();
+        let groups = known.groups.union(&added.groups).count();
+        if known_partitions + new_partitions > PARTITIONS_MAX || groups > GROUPS_MAX {
             return Err(TooLarge);
         }
-        self.is_changed |= self.state != State::Ongoing || !known.has_all(more);
+
+        // A request that adds nothing new needs no log record.
+        self.is_changed |= self.state != State::Ongoing || !known.has_all(added);
+
         if self.state != State::Ongoing {
             self.enter(now, State::Ongoing);
-            (self.number, self.previous) = (TransactionNumber(self.number.0.wrapping_add(1)), None);
+            self.number = TransactionNumber(self.number.0.wrapping_add(1));
+            // The producer has used its current epoch, so it has received it.
+            self.previous = None;
         }
-        for (topic, partitions) in &more.topics {
-            self.participants
-                .topics
-                .entry(*topic)
-                .or_default()
-                .extend(partitions);
+
+        for (topic, partitions) in &added.topics {
+            let known = self.participants.topics.entry(*topic).or_default();
+            known.extend(partitions);
         }
-        self.participants.groups.extend(more.groups.iter().cloned());
+        self.participants
+            .groups
+            .extend(added.groups.iter().cloned());
         Ok(Progress::Done(Outcome::Member(self.number)))
     }
 
@@ -277,63 +306,71 @@ impl Entry {
         &mut self,
         now: Mono,
         producer: ProducerEpoch,
-        (commits, raises_epoch): (bool, bool),
+        decision: Decision,
         rules: Rules,
     ) -> Result<Progress, TransactionError> {
-        let committed = match self.state {
+        let has_committed = match self.state {
             State::Empty | State::Ongoing => None,
             State::PrepareCommit | State::CompleteCommit => Some(true),
             State::PrepareAbort | State::CompleteAbort => Some(false),
         };
-        let is_repeat = if raises_epoch {
+        // If the first attempt raised the epoch, a retry still carries the previous one.
+        let is_retry = if decision.raises_epoch {
             Some(producer) == self.previous
         } else {
             producer == self.producer
         };
-        match committed.filter(|_| is_repeat) {
-            Some(committed) if committed == commits => {}
+
+        match has_committed.filter(|_| is_retry) {
+            // The retry gets the same response as the first attempt.
+            Some(committed) if committed == decision.commits => {}
             // The coordinator has aborted the transaction.
-            Some(false) if raises_epoch => return Err(Fenced),
+            Some(false) if decision.raises_epoch => return Err(Fenced),
             Some(_) => return Err(InvalidState),
             None => {
                 self.check(producer, rules)?;
                 if self.marked.is_some() {
                     return Ok(Progress::Blocked);
                 }
-                let is_open = self.state == State::Ongoing;
+
                 // In version 2 of Kafka's transaction protocol, a producer cannot know whether a
                 // failed write began its transaction. So it is allowed to abort even when no
                 // transaction is open.
-                if !is_open && (commits || !raises_epoch) {
+                let is_open = self.state == State::Ongoing;
+                if !is_open && (decision.commits || !decision.raises_epoch) {
                     return Err(InvalidState);
                 }
-                self.decide(commits, raises_epoch);
+
+                self.decide(decision);
+                // Without an open transaction, no participant needs a marker.
                 if !is_open {
                     self.complete(now);
                 }
             }
         }
+
         let outcome = Outcome::Producer(self.producer);
-        Ok(if self.marked.is_some() {
-            Progress::Decided(outcome)
-        } else {
-            Progress::Done(outcome)
-        })
+        match self.marked {
+            Some(_) => Ok(Progress::Decided(outcome)),
+            None => Ok(Progress::Done(outcome)),
+        }
     }
 
-    fn decide(&mut self, commits: bool, raises_epoch: bool) {
-        let ProducerEpoch { id, epoch } = self.producer;
+    fn decide(&mut self, decision: Decision) {
+        // The markers keep the transaction's producer id, even if `raise_epoch` switches to the
+        // next id.
         self.marked = Some(ProducerEpoch {
-            id,
-            epoch: epoch + u16::from(raises_epoch),
+            id: self.producer.id,
+            epoch: self.producer.epoch + u16::from(decision.raises_epoch),
         });
-        self.state = if commits {
+        self.state = if decision.commits {
             State::PrepareCommit
         } else {
             State::PrepareAbort
         };
         self.is_changed = true;
-        if raises_epoch {
+
+        if decision.raises_epoch {
             self.previous = Some(self.producer);
             self.raise_epoch();
         }

@@ -8,6 +8,7 @@ use pubsub_core::control::Ticket;
 use pubsub_core::group::classic::{
     self, Action, Call, Input, MemberError, Reply, Request, Subscribed,
 };
+use pubsub_core::group::requests::JOINED;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicPartition};
 use pubsub_core::invariants::Invariant;
@@ -251,12 +252,13 @@ impl World {
         let Some(asked) = kafka.asked.remove(&ticket) else {
             return Ok(());
         };
-        if let (Ok(GroupReply::Joined { partitions, .. }), Some(topic), Some(sent)) =
-            (result, asked.topic, kafka.sent.get_mut(&asked.request))
+        if let Some(topic) = asked.topic
+            && let Ok(joined) = JOINED.decode(result.clone())
+            && let Some(sent) = kafka.sent.get_mut(&asked.request)
         {
             let place =
                 |&(partition, offset): &(u32, i64)| (TopicPartition { topic, partition }, offset);
-            sent.committed.extend(partitions.iter().map(place));
+            sent.committed.extend(joined.partitions.iter().map(place));
         }
         self.kafka_step(
             asked.process,
@@ -297,7 +299,7 @@ impl World {
             match action {
                 Action::Ask(call, asked) => {
                     let topic = match &asked {
-                        GroupRequest::Join { topic, .. } => Some(*topic),
+                        GroupRequest::Join(join) => Some(join.topic),
                         _ => None,
                     };
                     let (ticket, deadline) =

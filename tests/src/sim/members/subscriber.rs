@@ -4,8 +4,8 @@
 use super::{Ask, Asked, LEASE_MS, consumer, group};
 use crate::sim::checks::Checked;
 use crate::sim::world::World;
-use pubsub_core::group::kafka::{Heartbeat, Operation, Outcome, Profile, Subscription};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::kafka::{Assigned, Heartbeat, Profile, Subscription};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{Offset, TopicPartition};
 
 /// The rebalance timeout, in milliseconds. It is longer than any run, so that only the session
@@ -50,17 +50,10 @@ impl World {
                     .collect(),
             ),
         };
-        let ticket = self.note_ask(which, Asked::Heartbeat);
+        let request = requests::consumer_heartbeat(group(), heartbeat);
+        let ticket = self.note_ask(which, Asked::Heartbeat(request.decoder));
         self.members.list[which].waiting = Some((ticket.0, self.now));
-        let operation = Operation::ConsumerHeartbeat(heartbeat);
-        self.send_to_coordinator(
-            0,
-            ticket,
-            GroupRequest::Kafka {
-                group: group(),
-                operation,
-            },
-        );
+        self.send_to_coordinator(0, ticket, request.envelope);
     }
 
     /// A subscriber handles the response to its latest heartbeat.
@@ -68,18 +61,15 @@ impl World {
         &mut self,
         which: usize,
         ask: &Ask,
-        result: Result<GroupReply, GroupError>,
+        result: Result<Assigned, GroupError>,
     ) -> Checked {
         let (void, now, topics) = (self.groups_are_excused(), self.now, self.shared_topics());
         let members = &mut self.members;
         let (epoch, partitions) = match result {
-            Ok(GroupReply::Kafka {
-                outcome:
-                    Outcome::Assigned {
-                        epoch,
-                        partitions: Some(partitions),
-                        ..
-                    },
+            Ok(Assigned {
+                epoch,
+                partitions: Some(partitions),
+                ..
             }) => (epoch, partitions),
             Err(GroupError::UnknownMember | GroupError::Fenced) => {
                 members.fenced += 1;

@@ -5,13 +5,14 @@ use crate::sim::checks::Checked;
 use crate::sim::coordinators::GroupInput;
 use crate::sim::world::{Happening, World};
 use pubsub_core::control::Ticket;
-use pubsub_core::group::GroupRequest;
 use pubsub_core::group::coordinator::Input;
+use pubsub_core::group::requests::{self, Decoder};
 use pubsub_core::group::transactions::Ending;
+use pubsub_core::group::{GroupDescription, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, TopicPartition};
 use pubsub_core::partition::{self, Acks};
 use pubsub_core::record::Batch;
-use pubsub_core::record::transaction::TransactionNumber;
+use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -28,6 +29,8 @@ pub(super) enum Purpose {
     Step {
         life: u64,
         step: u64,
+        /// Set if the reply is the next producer id and epoch.
+        decoder: Option<Decoder<ProducerEpoch>>,
     },
     /// The verification with the coordinator that precedes a write of transaction `index`.
     Verified {
@@ -35,6 +38,7 @@ pub(super) enum Purpose {
         step: u64,
         index: usize,
         write: Write,
+        decoder: Decoder<TransactionNumber>,
     },
     Written {
         life: u64,
@@ -49,6 +53,7 @@ pub(super) enum Purpose {
     Described {
         name: usize,
         known: BTreeMap<u32, usize>,
+        decoder: Decoder<GroupDescription>,
     },
 }
 
@@ -149,7 +154,7 @@ impl World {
             Message::Request(ticket, request) => {
                 let is_overtaken = matches!(
                     self.transactors.purposes.get(&ticket.0),
-                    Some((Purpose::Step { life, step } | Purpose::Verified { life, step, .. }, _)) if self.is_overtaken(*life, *step)
+                    Some((Purpose::Step { life, step, .. } | Purpose::Verified { life, step, .. }, _)) if self.is_overtaken(*life, *step)
                 );
                 if !is_overtaken {
                     return self.groups_input(id, GroupInput::Request { ticket, request });
@@ -240,7 +245,7 @@ impl World {
                     self.send_to_leader(purpose, partition, marker.batch(0), marker.number)
                 }
                 Participant::Group(group) => {
-                    self.send_to_groups(purpose, GroupRequest::EndOffsets { group, marker })
+                    self.send_to_groups(purpose, requests::end_offsets(group, marker).envelope)
                 }
             }
         }

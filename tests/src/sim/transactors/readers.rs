@@ -4,7 +4,7 @@ use super::delivery::{LATE_MS, Purpose};
 use super::{NAMES, TIMEOUT_MS, group_of};
 use crate::sim::checks::{Checked, ensure};
 use crate::sim::world::{Flow, World};
-use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest};
+use pubsub_core::group::{GroupDescription, GroupError, requests};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::ReplicaView;
@@ -45,17 +45,13 @@ impl World {
     }
 
     fn read_offsets(&mut self, name: usize) {
+        let request = requests::describe(group_of(name), false);
         let purpose = Purpose::Described {
             name,
             known: self.transactors.checks.offsets(name),
+            decoder: request.decoder,
         };
-        self.send_to_groups(
-            purpose,
-            GroupRequest::Describe {
-                group: group_of(name),
-                details: false,
-            },
-        );
+        self.send_to_groups(purpose, request.envelope);
     }
 
     /// Checks the result of reading a group's offsets. An offset that is not pending must be the
@@ -64,12 +60,12 @@ impl World {
         &mut self,
         name: usize,
         known: &BTreeMap<u32, usize>,
-        result: &Result<GroupReply, GroupError>,
+        result: Result<GroupDescription, GroupError>,
     ) -> Checked {
         let group = match result {
-            Ok(GroupReply::Described(group)) => group,
-            Err(GroupError::NotFound) => &GroupDescription::default(),
-            Ok(_) | Err(_) => return Ok(()),
+            Ok(group) => group,
+            Err(GroupError::NotFound) => GroupDescription::default(),
+            Err(_) => return Ok(()),
         };
         let index = |offset: i64| usize::try_from(offset).expect("transactions commit their index");
         let found: BTreeMap<_, _> = group

@@ -1,6 +1,7 @@
 //! Tests for the deletion of abandoned groups.
 
 use super::*;
+use crate::group::records;
 use crate::group::work::SettingsChange;
 use crate::ids::{ClusterId, ControllerEpoch};
 

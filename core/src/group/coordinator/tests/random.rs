@@ -3,6 +3,7 @@
 //! outcomes. Every step is checked, and disabling any rule must make a check fail.
 
 use super::*;
+use crate::group::membership::Membership;
 use crate::group::records::{Finished, Key};
 use crate::rules::Rules;
 
@@ -190,7 +191,7 @@ impl Life {
         let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
         let before = self.told.clone();
         let known = held.is_some();
-        let request = GroupRequest::Join {
+        let request = GroupRequest::Join(JoinTopic {
             reader,
             consumer,
             topic: TOPIC,
@@ -201,7 +202,7 @@ impl Life {
             instance: None,
             session_ms: None,
             profile: None,
-        };
+        });
         match self.ask(request)? {
             Ok(GroupReply::Joined {
                 member_epoch,
@@ -247,7 +248,7 @@ impl Life {
             (self.offset, member_epoch)
         };
         let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
-        let commit = GroupRequest::Commit {
+        let commit = GroupRequest::Commit(CommitOffset {
             reader,
             consumer,
             topic: TOPIC,
@@ -258,7 +259,7 @@ impl Life {
             instance: None,
             annotation: None,
             transaction: None,
-        };
+        });
         match self.ask(commit)? {
             Ok(_) => {
                 self.told.insert(partition, offset);
@@ -274,7 +275,7 @@ impl Life {
     fn exclusive(&mut self) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let mut owners: BTreeMap<u32, usize> = BTreeMap::new();
-        let Some(membership) = leader.groups.get(&group()) else {
+        let Some(membership) = leader.members.groups.get(&group()) else {
             return Ok(());
         };
         for (member, client) in self.clients.iter().enumerate() {
@@ -331,14 +332,15 @@ impl Life {
         let leader = self.coordinators.last_mut().unwrap();
         let count = |groups: &Groups| {
             let members = groups
+                .members
                 .groups
                 .get(&group())
                 .and_then(|membership| membership.topics.get(&TOPIC));
             members.map_or(0, |sharing| sharing.members.len())
         };
         let before = count(leader);
-        let mut epochs = leader.epochs;
-        if let Some(membership) = leader.groups.get_mut(&group()) {
+        let mut epochs = leader.members.epochs;
+        if let Some(membership) = leader.members.groups.get_mut(&group()) {
             membership.expire(self.now, &mut epochs);
         }
         let after = count(leader);

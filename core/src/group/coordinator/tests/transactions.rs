@@ -4,7 +4,7 @@ use crate::group::transactions::TransactionError::{
 };
 use crate::group::transactions::{
     ID_EXPIRY_MS, InTransaction, Operation, Outcome, PARTITIONS_MAX, Participants, State,
-    TIMEOUT_MS_MAX, TransactionError,
+    TIMEOUT_MS_MAX, TransactionError, WAIT_MS,
 };
 use crate::ids::TopicPartition;
 use crate::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -104,7 +104,7 @@ impl World {
 
     fn commit_in(&mut self, number: u32, offset: i64) -> Result<GroupReply, GroupError> {
         let mut request = commit(None, None, offset);
-        if let GroupRequest::Commit { transaction, .. } = &mut request {
+        if let GroupRequest::Commit(CommitOffset { transaction, .. }) = &mut request {
             *transaction = Some(InTransaction {
                 producer_id: 42,
                 number: TransactionNumber(number),

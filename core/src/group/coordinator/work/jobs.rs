@@ -1,52 +1,27 @@
 //! Lists a group's open jobs, and retries them immediately on request.
 
-use super::Of;
+use super::{QueueId, Work};
 use crate::Mono;
-use crate::group::coordinator::Groups;
-use crate::group::work::jobs::{JobId, JobOperation, JobState};
-use crate::group::{GroupError, GroupReply};
+use crate::group::JobPage;
+use crate::group::coordinator::round::Round;
+use crate::group::positions::Positions;
+use crate::group::work::jobs::{JobId, JobState};
 use crate::limits::WORK_JOBS_PAGE_MAX;
 use std::collections::BTreeSet;
 
-impl Groups {
-    pub(in crate::group::coordinator) fn jobs(
-        &mut self,
-        now: Mono,
-        of: &Of,
-        operation: JobOperation,
-    ) -> Result<GroupReply, GroupError> {
-        let group = &of.0;
-        if self.work.of_group(group).next().is_none()
-            && self.summary(group).is_none()
-            && self.positions.of_group(group).next().is_none()
-        {
-            return Err(GroupError::NotFound);
-        }
-        Ok(match operation {
-            JobOperation::List {
-                state,
-                after,
-                limit,
-            } => self.list_jobs(now, of, state, after, limit),
-            JobOperation::Retry(jobs) => GroupReply::Retried {
-                count: self.retry_jobs(now, of, jobs),
-            },
-        })
-    }
-
-    fn list_jobs(
+impl Work {
+    pub(in crate::group::coordinator) fn list_jobs(
         &self,
         now: Mono,
-        of: &Of,
+        id: &QueueId,
         state: Option<JobState>,
         after: Option<JobId>,
         limit: usize,
-    ) -> GroupReply {
+    ) -> JobPage {
         let first = after.map_or(0, |job| job.partition);
         let queues = self
-            .work
             .topics
-            .get(of)
+            .get(id)
             .into_iter()
             .flat_map(|topic| topic.queues.range(first..));
         let mut all = queues.flat_map(|(partition, queue)| {
@@ -55,8 +30,9 @@ impl Groups {
                 .map(|job| job.offset);
             queue.jobs(now, *partition, after, state)
         });
+
         let jobs = all.by_ref().take(limit.min(WORK_JOBS_PAGE_MAX)).collect();
-        GroupReply::Jobs {
+        JobPage {
             jobs,
             more: all.next().is_some(),
         }
@@ -64,11 +40,19 @@ impl Groups {
 
     /// Ends the backoff of the selected jobs, and returns how many were waiting. Waiting workers
     /// receive them at the next tick.
-    fn retry_jobs(&mut self, now: Mono, of: &Of, selected: Option<Vec<JobId>>) -> u64 {
-        let Some(topic) = self.work.topics.get_mut(of) else {
+    pub(in crate::group::coordinator) fn retry_jobs(
+        &mut self,
+        now: Mono,
+        id: &QueueId,
+        selected: Option<Vec<JobId>>,
+        positions: &mut Positions,
+        next: &mut Round,
+    ) -> u64 {
+        let Some(topic) = self.topics.get_mut(id) else {
             return 0;
         };
         let selected: Option<BTreeSet<JobId>> = selected.map(BTreeSet::from_iter);
+
         let mut count = 0;
         for (partition, queue) in &mut topic.queues {
             let offsets = match &selected {
@@ -82,10 +66,11 @@ impl Groups {
                 .into_iter()
                 .map(|offset| u64::from(queue.retry_now(now, offset)))
                 .sum::<u64>();
-            self.work.changed.insert((of.clone(), *partition));
+            self.changed.insert((id.clone(), *partition));
         }
+
         // Add the log records now, so that the request counts as a change if the append fails.
-        self.note_queues(now);
+        self.log_changes(now, positions, next);
         count
     }
 }

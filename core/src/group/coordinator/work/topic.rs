@@ -1,12 +1,12 @@
 //! One group's work queue state for one topic: its settings, the queue of each partition, and the
 //! waiting workers.
 
-use super::Of;
+use super::QueueId;
 use crate::Mono;
 use crate::control::Ticket;
 use crate::group::queue::{Handed, KeyOrder, Queue, Terms};
 use crate::group::work::dead_letters::DeadLetterMode;
-use crate::group::work::{Peek, Purpose, Receipt, Settings, WaitingFor, Worked};
+use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, WaitingFor, Worked};
 use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,15 +34,26 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct Taker {
     pub(super) ticket: Ticket,
-    pub(super) most: usize,
+    pub(super) jobs_max: usize,
     pub(super) since: Mono,
     pub(super) until: Mono,
+    /// The rejected receipts of the same request, which its response must report.
     pub(super) refused: Vec<Receipt>,
+}
+
+/// The facts that decide whether a stalled scan holds back other partitions. See
+/// [`Queue::horizon_ms`].
+#[derive(Clone, Copy)]
+pub(super) struct ScanConditions {
+    /// Whether partitions were ever added to the topic.
+    pub(super) has_grown: bool,
+    /// Whether the coordinator holds too many records in memory.
+    pub(super) is_memory_full: bool,
 }
 
 impl Topic {
     /// Decides which records are free, meaning ready for their first delivery. Call this after any
-    /// change to the queues and before [`Topic::take`].
+    /// change to the queues and before [`Topic::deliver`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
         // Adding a partition changes which partition some keys map to. Restart all scans, so that a
         // key's older records are found before its newer ones are delivered.
@@ -64,87 +75,145 @@ impl Topic {
         Some(limit.saturating_sub(self.queues.values().map(Queue::in_flight).sum()))
     }
 
-    /// Takes up to `most` jobs, as far as the group's settings allow.
-    pub(super) fn take(
+    /// Reserves jobs for the waiting workers in their order of arrival, until no job is left.
+    /// Returns the responses of the workers that got any.
+    pub(super) fn deliver(
         &mut self,
         now: Mono,
-        most: usize,
-        state: (bool, bool),
+        conditions: ScanConditions,
+        deliveries: &mut u64,
+    ) -> Vec<(Ticket, Worked)> {
+        let mut served = Vec::new();
+        while let Some(taker) = self.takers.pop_front() {
+            let taken = self.take(now, taker.jobs_max, conditions, deliveries);
+            if taken.is_empty() {
+                self.takers.push_front(taker);
+                break;
+            }
+
+            let worked = Worked {
+                taken,
+                refused: taker.refused,
+                ack_wait_ms: self.settings.ack_wait_ms,
+                ..Worked::default()
+            };
+            served.push((taker.ticket, worked));
+        }
+        served
+    }
+
+    /// Takes up to `jobs_max` jobs, as far as the group's settings allow.
+    fn take(
+        &mut self,
+        now: Mono,
+        jobs_max: usize,
+        conditions: ScanConditions,
         deliveries: &mut u64,
     ) -> Vec<(Receipt, u32)> {
         match self.capacity() {
-            None => self.take_in_turn(now, most, state, deliveries),
+            None => self.take_in_turn(now, jobs_max, conditions, deliveries),
             Some(0) => vec![],
             Some(capacity) => {
-                let taken = self.take_in_turn(now, most.min(capacity), state, deliveries);
+                let taken = self.take_in_turn(now, jobs_max.min(capacity), conditions, deliveries);
+
                 // Partitions compete for the in-flight limit, so the next take starts after the
                 // partition that was served last. Otherwise a partition that follows empty
                 // partitions would also get their turns.
-                self.turn = taken
-                    .last()
-                    .map_or(self.turn, |(receipt, _)| receipt.partition);
+                if let Some((receipt, _)) = taken.last() {
+                    self.turn = receipt.partition;
+                }
                 taken
             }
         }
     }
 
-    /// Takes up to `most` jobs from the partitions in round-robin order.
+    /// Takes up to `jobs_max` jobs from the partitions in round-robin order.
     fn take_in_turn(
         &mut self,
         now: Mono,
-        most: usize,
-        (grown, full): (bool, bool),
+        jobs_max: usize,
+        conditions: ScanConditions,
         deliveries: &mut u64,
     ) -> Vec<(Receipt, u32)> {
-        let horizons = self
-            .queues
-            .values()
-            .map(|queue| queue.horizon_ms(grown, full));
-        let horizon_ms = horizons
-            .min()
-            .filter(|_| self.queues.len() > 1)
-            .unwrap_or(Some(u64::MAX));
         let mut terms = Terms {
             now,
             ack_wait_ms: self.settings.ack_wait_ms,
             deliveries,
-            horizon_ms,
+            horizon_ms: self.horizon_ms(conditions),
         };
-        let mut taken = Vec::new();
+
         self.turn = self.turn.wrapping_add(1);
-        let from = self.turn % u32::try_from(self.queues.len().max(1)).unwrap_or(u32::MAX);
-        let (behind, first) = (self.queues.range(from..), self.queues.range(..from));
-        let order: Vec<u32> = behind.chain(first).map(|(no, _)| *no).collect();
-        for partition in order {
+        let first = self.turn % u32::try_from(self.queues.len().max(1)).unwrap_or(u32::MAX);
+        let in_turn = self.queues.range(first..).chain(self.queues.range(..first));
+        let partitions: Vec<u32> = in_turn.map(|(partition, _)| *partition).collect();
+
+        let mut taken = Vec::new();
+        for partition in partitions {
             let Some(queue) = self.queues.get_mut(&partition) else {
                 continue;
             };
-            let receipt = |one: Handed| {
-                (
-                    Receipt {
-                        partition,
-                        offset: one.offset,
-                        delivery: one.delivery,
-                    },
-                    one.attempt,
-                )
+            let with_receipt = |job: Handed| {
+                let receipt = Receipt {
+                    partition,
+                    offset: job.offset,
+                    delivery: job.delivery,
+                };
+                (receipt, job.attempt)
             };
+
+            // A job that may crash its worker is delivered on its own, so that it cannot use up the
+            // attempts of other jobs.
             if taken.is_empty()
-                && let Some(one) = queue.take_alone(&mut terms)
+                && let Some(job) = queue.take_alone(&mut terms)
             {
-                return vec![receipt(one)];
+                return vec![with_receipt(job)];
             }
-            taken.extend(
-                queue
-                    .take(most - taken.len(), &mut terms)
-                    .into_iter()
-                    .map(receipt),
-            );
-            if taken.len() >= most {
+
+            let jobs = queue.take(jobs_max - taken.len(), &mut terms);
+            taken.extend(jobs.into_iter().map(with_receipt));
+            if taken.len() >= jobs_max {
                 break;
             }
         }
         taken
+    }
+
+    /// Returns the timestamp up to which the keys of all partitions are known. A single partition
+    /// has no such limit, because its keys are in no other partition.
+    fn horizon_ms(&self, conditions: ScanConditions) -> Option<u64> {
+        if self.queues.len() <= 1 {
+            return Some(u64::MAX);
+        }
+        self.queues
+            .values()
+            .map(|queue| queue.horizon_ms(conditions.has_grown, conditions.is_memory_full))
+            .min()
+            .flatten()
+    }
+
+    /// Returns the jobs to dead-letter now. Each is returned once.
+    pub(super) fn take_dead_letters(&mut self, id: &QueueId) -> Vec<DeadLetter> {
+        let mut dead_letters = Vec::new();
+        for (partition, queue) in &mut self.queues {
+            for job in queue.take_dying() {
+                dead_letters.push(DeadLetter {
+                    group: id.group.clone(),
+                    place: TopicPartition {
+                        topic: id.topic,
+                        partition: *partition,
+                    },
+                    delivery: job.delivery,
+                    offset: job.offset,
+                    attempts: job.attempts,
+                    reason: job.reason,
+                    by_worker: job.by_worker,
+                    to: self.settings.dead_letter_topic.clone(),
+                    principal: self.settings.dead_letter_principal.clone(),
+                    successor: job.successor,
+                });
+            }
+        }
+        dead_letters
     }
 
     /// Returns the reason why no job is available.
@@ -169,57 +238,58 @@ impl Topic {
 
     /// Completes the take requests that have timed out. Each gets an empty response that states why
     /// no job was available.
-    pub(super) fn dismiss(&mut self, now: Mono, served: &mut Vec<(Ticket, Worked)>) {
+    pub(super) fn time_out_takers(&mut self, now: Mono) -> Vec<(Ticket, Worked)> {
+        let mut timed_out = Vec::new();
         if self.takers.iter().all(|taker| now < taker.until) {
-            return;
+            return timed_out;
         }
-        let unsure = self
+
+        let is_scanning = self
             .queues
             .values()
             .any(|queue| queue.is_peeking && !queue.at_end);
-        let grace = if unsure { FIRST_PEEK_MS } else { 0 };
-        let (waiting_for, ack_wait_ms) = (Some(self.waiting_for()), self.settings.ack_wait_ms);
-        let paused = self.settings.paused;
+        let grace_ms = if is_scanning { FIRST_PEEK_MS } else { 0 };
+        let waiting_for = Some(self.waiting_for());
+
         self.takers.retain_mut(|taker| {
-            let stays = now < taker.until.max(taker.since + grace);
-            if !stays {
-                let refused = std::mem::take(&mut taker.refused);
-                served.push((
-                    taker.ticket,
-                    Worked {
-                        taken: vec![],
-                        refused,
-                        waiting_for,
-                        ack_wait_ms,
-                        paused,
-                    },
-                ));
+            if now < taker.until.max(taker.since + grace_ms) {
+                return true;
             }
-            stays
+            let worked = Worked {
+                taken: vec![],
+                refused: std::mem::take(&mut taker.refused),
+                waiting_for,
+                ack_wait_ms: self.settings.ack_wait_ms,
+                paused: self.settings.paused,
+            };
+            timed_out.push((taker.ticket, worked));
+            false
         });
+        timed_out
     }
 
     /// Returns peeks for the partitions that have few known jobs. If the coordinator holds too many
-    /// records (`full`), returns peeks only for the partitions that have no known jobs.
-    pub(super) fn peek(&mut self, (group, id): &Of, full: bool) -> Vec<Peek> {
+    /// records, returns peeks only for the partitions that have no known jobs.
+    pub(super) fn peek(&mut self, id: &QueueId, is_memory_full: bool) -> Vec<Peek> {
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
-            let wanted = !self.takers.is_empty() && (!full || !queue.has_more());
+            let wanted = !self.takers.is_empty() && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
                 // Without a peek in flight, new records would go unnoticed, so the queue can no
                 // longer assume that it is at the end of the log.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };
+
             queue.is_peeking = true;
             peeks.push(Peek {
                 place: TopicPartition {
-                    topic: *id,
+                    topic: id.topic,
                     partition: *partition,
                 },
                 from,
                 wait_ms: if queue.at_end { WORK_WAIT_MS_MAX } else { 0 },
-                group: group.clone(),
+                group: id.group.clone(),
                 filter: self.settings.filter.clone(),
                 dead_letters: self.settings.dead_letters,
                 dead_letters_of: vec![],
@@ -231,17 +301,17 @@ impl Topic {
 
     /// Returns probes that check whether compaction has removed failed jobs that block their keys.
     /// Probes run only while workers are waiting.
-    pub(super) fn probe(&mut self, now: Mono, (group, id): &Of) -> Vec<Peek> {
+    pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
             Some(Peek {
                 place: TopicPartition {
-                    topic: *id,
+                    topic: id.topic,
                     partition: *partition,
                 },
                 from: queue.next_probe(now)?,
                 wait_ms: 0,
-                group: group.clone(),
+                group: id.group.clone(),
                 filter: vec![],
                 dead_letters: DeadLetterMode::All,
                 dead_letters_of: vec![],

@@ -1,4 +1,5 @@
 use super::*;
+use crate::group::JoinTopic;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -276,7 +277,7 @@ fn members_need_a_common_assignor_and_exclude_other_consumers() {
             .protocol,
         "old"
     );
-    let http = GroupRequest::Join {
+    let http = GroupRequest::Join(JoinTopic {
         reader: Reader::Group(group()),
         consumer: Some(id("http")),
         topic: topic(1),
@@ -287,7 +288,7 @@ fn members_need_a_common_assignor_and_exclude_other_consumers() {
         instance: None,
         session_ms: None,
         profile: None,
-    };
+    });
     assert_eq!(world.ask(http.clone()), Err(GroupError::ClientAssigned));
     assert_eq!(
         world.ask(GroupRequest::Delete { group: group() }),

@@ -37,9 +37,9 @@ impl Client {
     fn beat(&mut self, world: &mut World) -> Result<(), GroupError> {
         let outcome = world.send(Operation::ConsumerHeartbeat(self.heartbeat.clone()));
         self.heartbeat.owned = outcome.is_err().then(|| self.reads.clone());
-        if let Outcome::Assigned {
+        if let Outcome::Assigned(Assigned {
             epoch, partitions, ..
-        } = outcome?
+        }) = outcome?
         {
             (self.heartbeat.epoch, self.assigned) = (epoch, partitions.unwrap_or_default());
         }

@@ -1,6 +1,7 @@
 //! Tests for listing open jobs, immediate retries, pausing, the concurrency limit and backoff.
 
 use super::*;
+use crate::group::JobPage;
 use crate::group::work::jobs::{JobId, JobOperation, JobReport, JobState};
 use crate::limits::{RECORD_BYTES_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX};
 
@@ -26,7 +27,7 @@ impl Shop {
                 topic: TOPIC,
                 operation,
             });
-            let Ok(GroupReply::Jobs { jobs, more }) = reply else {
+            let Ok(GroupReply::Jobs(JobPage { jobs, more })) = reply else {
                 panic!("{reply:?}")
             };
             assert!(jobs.len() <= limit);

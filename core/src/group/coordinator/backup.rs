@@ -1,0 +1,195 @@
+//! Exports committed offsets and queues to a backup, and imports them from one.
+
+use super::Groups;
+use super::work::QueueId;
+use crate::Mono;
+use crate::backup::Progress;
+use crate::group::kafka::Annotation;
+use crate::group::records::{Finished, Position};
+use crate::group::redrive::TooManyRanges;
+use crate::group::{GroupError, Reader};
+use crate::ids::{TopicId, TopicPartition};
+
+impl Groups {
+    /// Returns the progress of every reader. Skips topics for which `name_of` returns `None`.
+    pub fn export(&self, now: Mono, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
+        let mut all = Vec::new();
+        for (Position(reader, topic, partition), finished) in self.positions.iter() {
+            let Some(name) = name_of(*topic) else {
+                continue;
+            };
+
+            // The leader epoch is not exported, because leader epochs start over in a restored
+            // cluster.
+            let mut progress = Progress {
+                topic: name,
+                partition: *partition,
+                committed: finished.offset,
+                metadata: finished.annotation.metadata.clone(),
+                ..Progress::default()
+            };
+            match reader {
+                Reader::Group(group) => {
+                    self.work
+                        .export(now, &QueueId::new(group, *topic), &mut progress);
+                    progress.group_id = Some(group.clone());
+                }
+                Reader::Consumer(consumer) => progress.consumer_id = Some(consumer.clone()),
+                Reader::Anonymous => {}
+            }
+            all.push(progress);
+        }
+
+        all.extend(self.redrives.export(&name_of));
+        all
+    }
+
+    /// Imports one entry of a backup, which holds either redrive marks or a reader's progress.
+    pub(super) fn import(
+        &mut self,
+        now: Mono,
+        topic: TopicId,
+        saved: &Progress,
+    ) -> Result<Result<(), TooManyRanges>, GroupError> {
+        if let (Some(group), Some(redriven)) = (&saved.group_id, &saved.redriven) {
+            let dead_letters = TopicPartition {
+                topic,
+                partition: saved.partition,
+            };
+            return Ok(self
+                .redrives
+                .import(group, dead_letters, redriven, &mut self.next));
+        }
+        self.import_progress(now, topic, saved).map(Ok)
+    }
+
+    /// Advances a reader to the progress in a backup. It never moves a reader back, so a repeated
+    /// import changes nothing.
+    fn import_progress(
+        &mut self,
+        now: Mono,
+        topic: TopicId,
+        saved: &Progress,
+    ) -> Result<(), GroupError> {
+        let reader = saved.reader();
+        let committed = self
+            .positions
+            .find(&reader, topic, saved.partition)
+            .map(|finished| finished.offset);
+        let advances = committed.is_none_or(|committed| committed < saved.committed);
+
+        if let Reader::Group(group) = &reader {
+            let id = QueueId::new(group, topic);
+            let adds_jobs = self.work.lacks(&id, committed, saved);
+
+            self.members.expire(now, group, &mut self.next);
+            if (advances || adds_jobs) && self.is_in_use(group, topic) {
+                return Err(GroupError::NotEmpty);
+            }
+            if adds_jobs {
+                self.work.import(now, &id, committed, saved);
+                // A queue's record includes its committed offset.
+                self.work
+                    .log_changes(now, &mut self.positions, &mut self.next);
+                return Ok(());
+            }
+        }
+
+        if advances {
+            let finished = Finished {
+                by: saved.consumer_id.clone(),
+                annotation: Annotation {
+                    metadata: saved.metadata.clone(),
+                    leader_epoch: None,
+                },
+                ..Finished::at(saved.committed)
+            };
+            let position = Position(reader, topic, saved.partition);
+            self.next
+                .records
+                .push(self.positions.set(position, finished));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::backup::JobRetry;
+    use crate::ids::{ConsumerId, GroupId};
+
+    const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
+
+    fn queue(committed: i64, acknowledged: &[(u64, u64)], retries: &[u64]) -> Progress {
+        Progress {
+            topic: "t".to_owned(),
+            group_id: Some(GroupId::try_from("g").unwrap()),
+            committed,
+            acknowledged: acknowledged.to_vec(),
+            retries: retries
+                .iter()
+                .map(|offset| JobRetry {
+                    offset: *offset,
+                    attempts: 2,
+                    wait_ms: 500,
+                    last_error: Some(format!("error {offset}")),
+                })
+                .collect(),
+            ..Progress::default()
+        }
+    }
+
+    /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
+    /// log, and the length of that log.
+    fn imported(all: &[Progress]) -> (Vec<Progress>, usize) {
+        let (mut groups, mut replayed) = (Groups::new(), Groups::new());
+        all.iter()
+            .for_each(|saved| groups.import(0, TOPIC, saved).unwrap().unwrap());
+        groups
+            .next
+            .records
+            .iter()
+            .for_each(|(key, value)| replayed.replay(key, value.as_deref(), 0));
+        (
+            replayed.export(0, |_| Some("t".to_owned())),
+            groups.next.records.len(),
+        )
+    }
+
+    #[test]
+    fn imported_progress_is_logged_once_and_exported_as_it_was() {
+        let consumer = Some(ConsumerId::try_from("c").unwrap());
+        let single = Progress {
+            group_id: None,
+            consumer_id: consumer,
+            ..queue(7, &[], &[])
+        };
+        for saved in [
+            queue(4, &[(6, 9), (10, 100)], &[5, 9]),
+            queue(-1, &[], &[0]),
+            Progress {
+                metadata: "m".to_owned(),
+                ..queue(-1, &[], &[])
+            },
+            single,
+        ] {
+            assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));
+        }
+    }
+
+    #[test]
+    fn an_import_never_takes_progress_back() {
+        assert_eq!(
+            imported(&[queue(50, &[], &[]), queue(4, &[(6, 9)], &[5])]).0,
+            [queue(50, &[], &[])]
+        );
+        let merged = imported(&[
+            queue(0, &[(2, 3), (20, 30)], &[1, 7]),
+            queue(4, &[(6, 7)], &[5]),
+        ])
+        .0;
+        assert_eq!(merged, [queue(4, &[(6, 7), (20, 30)], &[7])]);
+    }
+}

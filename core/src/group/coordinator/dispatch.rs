@@ -1,0 +1,546 @@
+//! Passes each request to its machine, and holds the rules that span several machines. Most of them
+//! keep a group from using one topic both as a consumer group and as a work queue.
+
+use super::members::Assignment;
+use super::round::HeldReply;
+use super::work::{ConsumerActivity, QueueId};
+use super::{Action, Groups};
+use crate::Mono;
+use crate::control::Ticket;
+use crate::group::kafka::{self, CONSUMER, Heartbeat, Partitions};
+use crate::group::membership::Joining;
+use crate::group::records::{Finished, Position};
+use crate::group::redrive::{self, LedgerId, TooManyRanges};
+use crate::group::work::jobs::JobOperation;
+use crate::group::work::{SettingsChange, WorkRequest};
+use crate::group::{
+    CommitOffset, GroupDescription, GroupError, GroupReply, GroupRequest, JoinTopic, Joined,
+    Listed, Reader,
+};
+use crate::ids::{GroupId, TopicId};
+use crate::limits::{GROUP_SESSION_MS, PARTITIONS_MAX};
+use crate::record::transaction::Marker;
+use std::collections::BTreeSet;
+
+impl Groups {
+    /// Applies a request, and holds its response in the next round.
+    pub(super) fn dispatch(
+        &mut self,
+        now: Mono,
+        ticket: Ticket,
+        request: GroupRequest,
+        actions: &mut Vec<Action>,
+    ) {
+        let records_before = self.next.records.len();
+        if let Some(group) = request.used_group() {
+            self.members.expire(now, group, &mut self.next);
+        }
+
+        let done = |()| GroupReply::Done;
+        let result = match request {
+            // These two may have to wait, so their machines respond when they are ready.
+            GroupRequest::Work(request) => {
+                return self.work_request(now, ticket, request, actions);
+            }
+            GroupRequest::Transaction { id, operation } => {
+                return self
+                    .transactions
+                    .request(now, ticket, &id, operation, &mut self.next);
+            }
+
+            GroupRequest::Join(join) => self.join(now, &join).map(GroupReply::from),
+            GroupRequest::Leave {
+                group,
+                consumer,
+                topic,
+                member_epoch,
+            } => {
+                self.members
+                    .leave(&group, &consumer, topic, member_epoch, &mut self.next);
+                Ok(GroupReply::Done)
+            }
+            GroupRequest::Commit(commit) => self
+                .commit(now, commit)
+                .map(|offset| GroupReply::Committed { offset }),
+            GroupRequest::EndOffsets { group, marker } => {
+                self.end_offsets(now, &group, marker);
+                Ok(GroupReply::Done)
+            }
+            GroupRequest::ListTransactions => Ok(GroupReply::Transactions {
+                all: self.transactions.list(now),
+            }),
+            GroupRequest::Describe { group, details } => self
+                .describe(now, &group, details)
+                .map(GroupReply::Described),
+            GroupRequest::List => Ok(GroupReply::Listed(self.list(now))),
+            GroupRequest::Delete { group } => self.delete(&group).map(done),
+            GroupRequest::Reset { group, positions } => self.reset(&group, positions).map(done),
+            GroupRequest::Configure {
+                group,
+                topic,
+                change,
+            } => self.configure(group, topic, change).map(done),
+            GroupRequest::Jobs {
+                group,
+                topic,
+                operation,
+            } => self.jobs(now, &QueueId { group, topic }, operation),
+            GroupRequest::Import { topic, progress } => {
+                self.import(now, topic, &progress)
+                    .map(|imported| match imported {
+                        Ok(()) => GroupReply::Done,
+                        Err(TooManyRanges) => GroupReply::Redrive {
+                            outcome: redrive::Outcome::TooManyRanges,
+                        },
+                    })
+            }
+            GroupRequest::Redrive { ledger, operation } => self
+                .redrive(ledger, operation)
+                .map(|outcome| GroupReply::Redrive { outcome }),
+            GroupRequest::Purged { topic, log_starts } => {
+                self.work.purged(topic, &log_starts);
+                Ok(GroupReply::Done)
+            }
+            GroupRequest::Kafka { group, operation } => {
+                let outcome = self.kafka(now, &group, operation);
+                self.members.log_changes(&group, &mut self.next);
+                outcome.map(|outcome| GroupReply::Kafka { outcome })
+            }
+        };
+
+        let changes = self.next.records.len() > records_before;
+        self.next.replies.push(HeldReply {
+            ticket,
+            result,
+            changes,
+        });
+    }
+
+    fn join(&mut self, now: Mono, join: &JoinTopic) -> Result<Joined, GroupError> {
+        let Reader::Group(group) = &join.reader else {
+            // A reader without a group has no membership, and reads every partition.
+            let all = Assignment {
+                member_epoch: 0,
+                partitions: (0..join.partitions.min(PARTITIONS_MAX)).collect(),
+            };
+            return Ok(self.with_offsets(join, all));
+        };
+
+        let joining = Joining {
+            consumer: join.consumer.as_ref().ok_or(GroupError::ConsumerRequired)?,
+            topic: join.topic,
+            partitions: join.partitions,
+            standby: join.standby,
+            held: join.held.as_ref(),
+            anew: join.anew,
+            instance: join.instance.as_deref(),
+            session_ms: join.session_ms,
+            profile: join.profile.as_ref(),
+        };
+        self.work.admit_consumer(group, join.topic)?;
+        let assignment = self.members.join(now, group, &joining, &mut self.next)?;
+        Ok(self.with_offsets(join, assignment))
+    }
+
+    /// Builds the response to a join, with the committed offsets of the assigned partitions.
+    fn with_offsets(&self, join: &JoinTopic, assignment: Assignment) -> Joined {
+        let mut joined = Joined {
+            member_epoch: assignment.member_epoch,
+            partitions: Vec::with_capacity(assignment.partitions.len()),
+            by_others: Vec::new(),
+            positioned: Vec::new(),
+            session_timeout_ms: GROUP_SESSION_MS,
+        };
+
+        for partition in assignment.partitions {
+            let Some(committed) = self.positions.find(&join.reader, join.topic, partition) else {
+                joined.partitions.push((partition, -1));
+                continue;
+            };
+            joined.partitions.push((partition, committed.offset));
+            joined.positioned.push(partition);
+            if committed.by != join.consumer {
+                joined.by_others.push(partition);
+            }
+        }
+        joined
+    }
+
+    /// Commits an offset, or makes it pending if it belongs to a transaction. Returns the offset.
+    fn commit(&mut self, now: Mono, commit: CommitOffset) -> Result<i64, GroupError> {
+        let member_epoch = self.members.check_commit(now, &commit)?;
+
+        let CommitOffset {
+            reader,
+            topic,
+            partition,
+            offset,
+            ..
+        } = commit;
+        let finished = Finished {
+            offset,
+            member_epoch,
+            by: commit.consumer,
+            annotation: commit.annotation.unwrap_or_default(),
+        };
+
+        if let Some(transaction) = commit.transaction {
+            let group = reader.group().ok_or(GroupError::NotFound)?;
+            self.pending.require_open(group, transaction)?;
+            self.work.admit_consumer(group, topic)?;
+
+            let position = Position(reader, topic, partition);
+            let record = self.pending.set(position, finished, transaction);
+            self.next.records.push(record);
+            return Ok(offset);
+        }
+
+        if commit.again && self.positions.get(&reader, topic, partition) > offset {
+            return Err(GroupError::Overtaken);
+        }
+        if let Reader::Group(group) = &reader {
+            self.work
+                .yield_to_consumer(group, topic, partition, &mut self.next)?;
+        }
+        self.set_offset(Position(reader, topic, partition), finished);
+        Ok(offset)
+    }
+
+    /// Sets a committed offset outside a transaction.
+    fn set_offset(&mut self, position: Position, finished: Finished) {
+        let superseded = self.pending.supersede(&position);
+        self.next.records.extend(superseded);
+
+        let record = self.positions.set(position, finished);
+        self.next.records.push(record);
+    }
+
+    /// Applies a transaction's marker to the offsets that it has left pending in a group.
+    ///
+    /// Each offset is committed before its pending record is deleted. So if only some of these
+    /// records reach the log, applying the marker again completes the change.
+    fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) {
+        for ended in self.pending.take_ended(group, marker) {
+            let Position(_, topic, partition) = ended.position;
+
+            // The offset is dropped if its topic was deleted in the meantime, or if the group has
+            // started to use the topic as a work queue.
+            if ended.is_committed
+                && !self.deleted.contains(&topic)
+                && self
+                    .work
+                    .yield_to_consumer(group, topic, partition, &mut self.next)
+                    .is_ok()
+            {
+                let record = self.positions.set(ended.position, ended.finished);
+                self.next.records.push(record);
+            }
+            self.next.records.push(ended.tombstone);
+        }
+
+        let record = self.pending.remember_end(now, group, marker);
+        self.next.records.extend(record);
+    }
+
+    fn list(&mut self, now: Mono) -> Listed {
+        let with_members: Vec<GroupId> = self.members.names().cloned().collect();
+        for group in &with_members {
+            self.members.expire(now, group, &mut self.next);
+        }
+
+        let mut names = self.positions.groups();
+        names.extend(self.work.groups().cloned());
+
+        let mut active = Vec::new();
+        for group in with_members {
+            if let Some(summary) = self.members.summary(&group) {
+                names.insert(group.clone());
+                active.push((group, summary));
+            }
+        }
+        Listed {
+            groups: names.into_iter().collect(),
+            active,
+        }
+    }
+
+    fn describe(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        details: bool,
+    ) -> Result<GroupDescription, GroupError> {
+        self.members.expire(now, group, &mut self.next);
+
+        let members = self.members.describe(now, group, details);
+        let committed = self.positions.of(group);
+        let working_on = self.work.describe(group);
+        let pending = self.pending.of(group);
+        if members.is_empty() && committed.is_empty() && working_on.is_empty() && pending.is_empty()
+        {
+            return Err(GroupError::NotFound);
+        }
+
+        let annotations = self
+            .positions
+            .of_group(group)
+            .filter(|(.., finished)| !finished.annotation.is_empty())
+            .map(|(topic, partition, finished)| (topic, partition, finished.annotation.clone()))
+            .collect();
+        Ok(GroupDescription {
+            epoch: self.members.epoch(group),
+            members,
+            committed,
+            working_on,
+            annotations,
+            summary: self.members.summary(group),
+            pending,
+        })
+    }
+
+    pub(super) fn delete(&mut self, group: &GroupId) -> Result<(), GroupError> {
+        if self.members.has_members(group)
+            || self.work.is_in_use(group, None)
+            || !self.pending.of(group).is_empty()
+        {
+            return Err(GroupError::NotEmpty);
+        }
+
+        let records_before = self.next.records.len();
+        self.work
+            .delete_topics(|id| id.group == *group, &mut self.next);
+        let ledgers = self.redrives.forget(|id| id.group == *group);
+        self.next.records.extend(ledgers);
+        let offsets = self
+            .positions
+            .forget(|reader, _| reader.group() == Some(group));
+        self.next.records.extend(offsets);
+
+        // Without a tombstone, the log had nothing about this group.
+        if self.next.records.len() == records_before {
+            return Err(GroupError::NotFound);
+        }
+        Ok(())
+    }
+
+    fn reset(
+        &mut self,
+        group: &GroupId,
+        offsets: Vec<(TopicId, u32, i64)>,
+    ) -> Result<(), GroupError> {
+        if offsets
+            .iter()
+            .any(|(topic, ..)| self.is_in_use(group, *topic))
+        {
+            return Err(GroupError::NotEmpty);
+        }
+        if !self.exists(group) {
+            return Err(GroupError::NotFound);
+        }
+
+        let is_reset = |id: &QueueId, partition: u32| {
+            id.group == *group
+                && offsets
+                    .iter()
+                    .any(|(topic, index, _)| *topic == id.topic && *index == partition)
+        };
+        self.work.delete_queues(is_reset, &mut self.next);
+
+        for (topic, partition, offset) in offsets {
+            let position = Position(Reader::Group(group.clone()), topic, partition);
+            self.set_offset(position, Finished::at(offset));
+        }
+        Ok(())
+    }
+
+    fn work_request(
+        &mut self,
+        now: Mono,
+        ticket: Ticket,
+        request: WorkRequest,
+        actions: &mut Vec<Action>,
+    ) {
+        let id = QueueId::new(&request.group, request.topic);
+        if self.members.reads(&id.group, id.topic) {
+            self.next.reply_idempotent(ticket, Err(GroupError::Polls));
+        } else {
+            self.work
+                .request(now, ticket, &request, &self.positions, &mut self.next);
+        }
+        self.work.serve(now, &id, &mut self.next, actions);
+    }
+
+    pub(super) fn configure(
+        &mut self,
+        group: GroupId,
+        topic: TopicId,
+        change: SettingsChange,
+    ) -> Result<(), GroupError> {
+        let consumers = ConsumerActivity {
+            is_reading: self.members.reads(&group, topic),
+            has_pending_offsets: self.pending.of(&group).iter().any(|(id, _)| *id == topic),
+        };
+        let id = QueueId { group, topic };
+        self.work
+            .configure(&id, change, consumers, &mut self.positions, &mut self.next)
+    }
+
+    fn jobs(
+        &mut self,
+        now: Mono,
+        id: &QueueId,
+        operation: JobOperation,
+    ) -> Result<GroupReply, GroupError> {
+        if !self.exists(&id.group) {
+            return Err(GroupError::NotFound);
+        }
+
+        match operation {
+            JobOperation::List {
+                state,
+                after,
+                limit,
+            } => {
+                let page = self.work.list_jobs(now, id, state, after, limit);
+                Ok(GroupReply::Jobs(page))
+            }
+            JobOperation::Retry(selected) => {
+                let count =
+                    self.work
+                        .retry_jobs(now, id, selected, &mut self.positions, &mut self.next);
+                Ok(GroupReply::Retried { count })
+            }
+        }
+    }
+
+    pub(super) fn redrive(
+        &mut self,
+        id: LedgerId,
+        operation: redrive::Operation,
+    ) -> Result<redrive::Outcome, GroupError> {
+        // Reject a redrive for a group or topic that was just deleted, because its log records
+        // would never be cleaned up.
+        if let redrive::Operation::Begin(plan) = &operation {
+            if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
+                return Err(GroupError::Unavailable);
+            }
+            if !self.work.has_group(&id.group) && !self.positions.has_group(&id.group) {
+                return Err(GroupError::NotFound);
+            }
+        }
+        Ok(self.redrives.request(id, operation, &mut self.next))
+    }
+
+    fn kafka(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        operation: kafka::Operation,
+    ) -> Result<kafka::Outcome, GroupError> {
+        use kafka::{Operation, Outcome};
+
+        let done = |()| Outcome::Done;
+        match operation {
+            Operation::Join(join) => self.join_to_assign(now, group, join),
+            Operation::AwaitJoin(id) => self.members.await_join(now, group, &id),
+            Operation::Sync(id, generation, shares) => {
+                self.members.sync(now, group, &id, generation, shares)
+            }
+            Operation::Heartbeat(id, generation) => self
+                .members
+                .heartbeat(now, group, &id, generation)
+                .map(done),
+            Operation::Leave(id) => self.members.remove(now, group, &id).map(done),
+            Operation::Subscription(id) => {
+                Ok(Outcome::Subscription(self.members.subscription(group, &id)))
+            }
+            Operation::ConsumerHeartbeat(heartbeat) => {
+                self.consumer_heartbeat(now, group, heartbeat)
+            }
+            Operation::DeleteOffsets(partitions) => {
+                self.delete_offsets(group, &partitions).map(Outcome::InUse)
+            }
+        }
+    }
+
+    fn join_to_assign(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        join: kafka::Join,
+    ) -> Result<kafka::Outcome, GroupError> {
+        if self.members.is_coordinator_assigned(group) {
+            return Err(GroupError::Polls);
+        }
+        // Such members do not name their topics, so a work queue on any topic excludes them.
+        if self.work.is_in_use(group, None) {
+            return Err(GroupError::Works);
+        }
+        if self.work.is_paused(group) {
+            return Err(GroupError::Paused);
+        }
+        self.members.join_to_assign(now, group, join)
+    }
+
+    fn consumer_heartbeat(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        mut heartbeat: Heartbeat,
+    ) -> Result<kafka::Outcome, GroupError> {
+        if self.members.is_client_assigned(group) {
+            return Err(GroupError::ClientAssigned);
+        }
+
+        // The broker that the member is connected to may not know yet that a topic was deleted.
+        heartbeat
+            .topics
+            .retain(|(topic, _)| !self.deleted.contains(topic));
+        for (topic, _) in &heartbeat.topics {
+            self.work.admit_consumer(group, *topic)?;
+        }
+        self.members.consumer_heartbeat(now, group, &heartbeat)
+    }
+
+    /// Deletes committed offsets, and returns the topics that were skipped because they are in use.
+    fn delete_offsets(
+        &mut self,
+        group: &GroupId,
+        partitions: &Partitions,
+    ) -> Result<BTreeSet<TopicId>, GroupError> {
+        match self.members.summary(group) {
+            Some(summary) if summary.kind != CONSUMER => return Err(GroupError::NotEmpty),
+            None if !self.positions.has_group(group) => return Err(GroupError::NotFound),
+            Some(_) | None => {}
+        }
+
+        let mut in_use: BTreeSet<TopicId> = partitions.iter().map(|(topic, _)| *topic).collect();
+        in_use.retain(|topic| {
+            self.members.is_assigned_topic(group, *topic)
+                || self.work.is_in_use(group, Some(*topic))
+        });
+
+        for &(topic, partition) in partitions {
+            if in_use.contains(&topic) {
+                continue;
+            }
+            self.work
+                .delete_queue(&QueueId::new(group, topic), partition, &mut self.next);
+            let position = Position(Reader::Group(group.clone()), topic, partition);
+            self.next.records.extend(self.positions.remove(&position));
+        }
+        Ok(in_use)
+    }
+
+    /// Returns whether a group has members, committed offsets or work queues.
+    fn exists(&self, group: &GroupId) -> bool {
+        self.members.has_members(group)
+            || self.positions.has_group(group)
+            || self.work.has_group(group)
+    }
+
+    /// Returns whether a consumer or a worker of the group may be processing a topic's records.
+    pub(super) fn is_in_use(&self, group: &GroupId, topic: TopicId) -> bool {
+        self.members.reads(group, topic) || self.work.is_in_use(group, Some(topic))
+    }
+}

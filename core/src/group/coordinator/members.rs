@@ -1,0 +1,489 @@
+//! The members of all groups of one coordinator: their sessions, their assignments, and whether
+//! they may commit.
+
+use super::round::Round;
+use crate::Mono;
+use crate::group::kafka::{
+    Heartbeat, Join, Outcome, Share, Subscription, Summary, rebalance, split,
+};
+use crate::group::membership::{Joining, Membership};
+use crate::group::records::{self, Record};
+use crate::group::{CommitOffset, GroupError, GroupMember};
+use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::rules::{Rules, Weakening};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The groups that have members. A group is in at most one of the two maps.
+#[derive(Debug, Default)]
+pub(super) struct Memberships {
+    /// The highest epoch of any group so far, including deleted groups. A recreated group continues
+    /// above it.
+    pub(super) epochs: u64,
+    /// Groups whose partitions the coordinator assigns.
+    pub(super) groups: BTreeMap<GroupId, Membership>,
+    /// Groups whose members assign the work themselves.
+    rebalances: BTreeMap<GroupId, rebalance::Group>,
+    rules: Rules,
+}
+
+/// The partitions of one topic that a member may read in an epoch.
+pub(super) struct Assignment {
+    pub(super) member_epoch: u64,
+    pub(super) partitions: Vec<u32>,
+}
+
+impl Memberships {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self {
+            rules,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn replay_epochs(&mut self, epochs: u64) {
+        self.epochs = self.epochs.max(epochs);
+    }
+
+    pub(super) fn replay_group(&mut self, group: GroupId, membership: Option<Membership>) {
+        match membership {
+            Some(membership) => {
+                self.replay_epochs(membership.epoch);
+                self.groups.insert(group, membership)
+            }
+            None => self.groups.remove(&group),
+        };
+    }
+
+    /// Replays a record of a group whose members assign the work themselves.
+    pub(super) fn replay_rebalance(
+        &mut self,
+        name: GroupId,
+        replay: impl FnOnce(&mut rebalance::Group),
+    ) {
+        let group = self.rebalances.entry(name.clone()).or_default();
+        replay(group);
+        if group.is_forgotten() {
+            self.rebalances.remove(&name);
+        }
+    }
+
+    /// Gives every member a fresh session, because only the previous coordinator knew which members
+    /// were alive.
+    pub(super) fn begin(&mut self, now: Mono) {
+        for group in self.rebalances.values_mut() {
+            group.begin(now);
+        }
+        if !self.rules.without(Weakening::SessionsOfBefore) {
+            for membership in self.groups.values_mut() {
+                membership.restart_sessions(now);
+            }
+        }
+    }
+
+    /// Returns the records that restore all members.
+    pub(super) fn all(&self) -> Vec<Record> {
+        let mut all = Vec::new();
+        for (group, membership) in &self.groups {
+            if !membership.is_empty() {
+                all.push(records::of_group(group, Some(membership)));
+            }
+        }
+        for (group, rebalance) in &self.rebalances {
+            all.extend(rebalance.snapshot(group));
+        }
+        all
+    }
+
+    /// Returns the names of the groups that have members.
+    pub(super) fn names(&self) -> impl Iterator<Item = &GroupId> {
+        self.groups.keys().chain(self.rebalances.keys())
+    }
+
+    pub(super) fn has_members(&self, group: &GroupId) -> bool {
+        self.is_coordinator_assigned(group) || self.is_client_assigned(group)
+    }
+
+    pub(super) fn is_coordinator_assigned(&self, group: &GroupId) -> bool {
+        self.groups.contains_key(group)
+    }
+
+    pub(super) fn is_client_assigned(&self, group: &GroupId) -> bool {
+        self.rebalances.contains_key(group)
+    }
+
+    /// Returns whether members may be reading a topic. Always true for a group whose members assign
+    /// partitions themselves.
+    pub(super) fn reads(&self, group: &GroupId, topic: TopicId) -> bool {
+        self.is_client_assigned(group)
+            || self
+                .groups
+                .get(group)
+                .is_some_and(|membership| membership.topics.contains_key(&topic))
+    }
+
+    /// Like [`Self::reads`], but trusts the assignment that the members have computed, once it is
+    /// stable.
+    pub(super) fn is_assigned_topic(&self, group: &GroupId, topic: TopicId) -> bool {
+        match self.rebalances.get(group) {
+            Some(rebalance) => rebalance.may_read(topic),
+            None => self.reads(group, topic),
+        }
+    }
+
+    /// Returns the summary of a group, if it has members.
+    pub(super) fn summary(&self, group: &GroupId) -> Option<Summary> {
+        match self.rebalances.get(group) {
+            Some(rebalance) => Some(rebalance.summary()),
+            None => self.groups.get(group).map(Membership::summary),
+        }
+    }
+
+    /// Returns a group's epoch or generation, or 0 if it has no members.
+    pub(super) fn epoch(&self, group: &GroupId) -> u64 {
+        match (self.groups.get(group), self.rebalances.get(group)) {
+            (Some(membership), _) => membership.epoch,
+            (None, Some(rebalance)) => rebalance.generation(),
+            (None, None) => 0,
+        }
+    }
+
+    pub(super) fn describe(&self, now: Mono, group: &GroupId, details: bool) -> Vec<GroupMember> {
+        match (self.groups.get(group), self.rebalances.get(group)) {
+            (Some(membership), _) => membership.describe(now, details),
+            (None, Some(rebalance)) => rebalance.describe(now, details),
+            (None, None) => Vec::new(),
+        }
+    }
+
+    /// Returns the partitions that are assigned to any member of a group.
+    pub(super) fn assigned(&self, group: &GroupId) -> Vec<(TopicId, u32)> {
+        let mut assigned = Vec::new();
+        if let Some(membership) = self.groups.get(group) {
+            for (topic, sharing) in &membership.topics {
+                for member in sharing.members.values() {
+                    assigned.extend(member.assigned.keys().map(|partition| (*topic, *partition)));
+                }
+            }
+        }
+        if let Some(rebalance) = self.rebalances.get(group) {
+            for member in rebalance.describe(0, false) {
+                assigned.extend(member.assigned);
+            }
+        }
+        assigned
+    }
+
+    /// Creates or renews a membership in one topic.
+    pub(super) fn join(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        joining: &Joining<'_>,
+        next: &mut Round,
+    ) -> Result<Assignment, GroupError> {
+        if self.is_client_assigned(group) {
+            return Err(GroupError::ClientAssigned);
+        }
+
+        let membership = self.groups.entry(group.clone()).or_default();
+        let partitions = membership.join(now, joining, &mut self.epochs);
+        let member_epoch = membership.epoch;
+
+        // This also removes the entry that a rejected first member has left empty.
+        self.log_changes(group, next);
+        Ok(Assignment {
+            member_epoch,
+            partitions: partitions?,
+        })
+    }
+
+    /// Ends a membership in one topic, or in all topics.
+    pub(super) fn leave(
+        &mut self,
+        group: &GroupId,
+        consumer: &ConsumerId,
+        topic: Option<TopicId>,
+        member_epoch: Option<u64>,
+        next: &mut Round,
+    ) {
+        if let Some(membership) = self.groups.get_mut(group) {
+            membership.leave((consumer, topic), member_epoch, &mut self.epochs);
+        }
+        self.log_changes(group, next);
+    }
+
+    /// Checks that a commit is allowed, and returns the epoch to store with it.
+    pub(super) fn check_commit(
+        &mut self,
+        now: Mono,
+        commit: &CommitOffset,
+    ) -> Result<u64, GroupError> {
+        if commit.transaction.is_none() {
+            return self.check_committer(now, commit);
+        }
+
+        // A commit in a transaction that identifies no member is fenced only by the producer epoch.
+        if commit.consumer.is_none() && commit.member_epoch.is_none() {
+            return Ok(0);
+        }
+        match self.check_committer(now, commit) {
+            // As in Kafka, the correct generation is enough while the group waits for its
+            // assignment.
+            Err(GroupError::Rebalancing) => Ok(0),
+            checked => checked,
+        }
+    }
+
+    fn check_committer(&mut self, now: Mono, commit: &CommitOffset) -> Result<u64, GroupError> {
+        let Some(group) = commit.reader.group() else {
+            return Ok(0);
+        };
+        if self.rules.without(Weakening::FencedCommits) {
+            let membership = self.groups.get(group);
+            return Ok(membership.map_or(0, |membership| membership.epoch));
+        }
+
+        // Kafka clients get more specific errors when they are fenced.
+        let is_kafka = commit.annotation.is_some();
+        let unknown = if is_kafka {
+            GroupError::UnknownMember
+        } else {
+            GroupError::Fenced
+        };
+
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            if !is_kafka {
+                return Err(GroupError::ClientAssigned);
+            }
+            let id = kafka_member_id(commit).ok_or(unknown)?;
+            let generation = commit
+                .member_epoch
+                .and_then(|epoch| i32::try_from(epoch).ok())
+                .unwrap_or(-1);
+            rebalance.may_commit(now, (&id, generation))?;
+            return Ok(0);
+        }
+
+        let Some(membership) = self.groups.get_mut(group) else {
+            // A client that sends an epoch was once a member, and its membership has ended.
+            return match commit.member_epoch {
+                Some(_) => Err(unknown),
+                None => Ok(0),
+            };
+        };
+
+        let subscriber = is_kafka
+            .then(|| kafka_member_id(commit))
+            .flatten()
+            .and_then(|id| Some(membership.subscriber(id.as_str())?.0.clone()));
+        let name = subscriber.as_ref().or(commit.consumer.as_ref());
+        let Some(name) = name.filter(|name| membership.has(name)) else {
+            return Err(unknown);
+        };
+
+        let instance = commit.instance.as_deref();
+        if subscriber.is_none() && membership.is_anothers((name, instance), commit.topic) {
+            return Err(GroupError::TakenOver);
+        }
+        if membership.owns(
+            now,
+            (name, commit.member_epoch),
+            commit.topic,
+            commit.partition,
+        ) {
+            return Ok(membership.epoch);
+        }
+        match subscriber {
+            Some(_) => Err(GroupError::StaleEpoch),
+            None => Err(GroupError::Fenced),
+        }
+    }
+
+    /// Joins a group whose members assign the work themselves. After this and the following Kafka
+    /// operations, the caller must call [`Self::log_changes`], even if they fail.
+    pub(super) fn join_to_assign(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        join: Join,
+    ) -> Result<Outcome, GroupError> {
+        let rebalance = self.rebalances.entry(group.clone()).or_default();
+        rebalance.join(now, join)
+    }
+
+    pub(super) fn await_join(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        id: &ConsumerId,
+    ) -> Result<Outcome, GroupError> {
+        self.rebalance_of(group, id)?.await_join(now, id)
+    }
+
+    pub(super) fn sync(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        id: &ConsumerId,
+        generation: i32,
+        shares: Vec<(ConsumerId, Share)>,
+    ) -> Result<Outcome, GroupError> {
+        self.rebalance_of(group, id)?
+            .sync(now, (id, generation), shares)
+    }
+
+    pub(super) fn heartbeat(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        id: &ConsumerId,
+        generation: i32,
+    ) -> Result<(), GroupError> {
+        self.rebalance_of(group, id)?
+            .heartbeat(now, (id, generation))
+    }
+
+    /// Removes a Kafka member of any protocol.
+    pub(super) fn remove(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        id: &ConsumerId,
+    ) -> Result<(), GroupError> {
+        let Some(membership) = self.groups.get_mut(group) else {
+            return self.rebalance_of(group, id)?.leave(now, id);
+        };
+
+        let (name, process) = match membership.subscriber(id.as_str()) {
+            Some((name, _)) => (name.clone(), None),
+            None => split(id),
+        };
+        if !membership.has(&name) {
+            return Err(GroupError::UnknownMember);
+        }
+        if membership
+            .topics
+            .keys()
+            .any(|topic| membership.is_anothers((&name, process.as_deref()), *topic))
+        {
+            return Err(GroupError::TakenOver);
+        }
+
+        membership.leave((&name, None), None, &mut self.epochs);
+        Ok(())
+    }
+
+    /// Returns the stored subscription of a member of the consumer protocol.
+    pub(super) fn subscription(&self, group: &GroupId, id: &ConsumerId) -> Subscription {
+        self.groups
+            .get(group)
+            .and_then(|membership| membership.subscription(id))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        heartbeat: &Heartbeat,
+    ) -> Result<Outcome, GroupError> {
+        let membership = self.groups.entry(group.clone()).or_default();
+        membership.heartbeat(now, heartbeat, &mut self.epochs)
+    }
+
+    /// Returns a group whose members assign partitions themselves. Fails with [`GroupError::Polls`]
+    /// if the coordinator assigns this member's partitions.
+    fn rebalance_of(
+        &mut self,
+        group: &GroupId,
+        id: &ConsumerId,
+    ) -> Result<&mut rebalance::Group, GroupError> {
+        let is_member = self
+            .groups
+            .get(group)
+            .is_some_and(|membership| membership.has(&split(id).0));
+        self.rebalances.get_mut(group).ok_or(if is_member {
+            GroupError::Polls
+        } else {
+            GroupError::UnknownMember
+        })
+    }
+
+    /// Removes the expired sessions of one group. Afterwards the group is known only if it has
+    /// members.
+    pub(super) fn expire(&mut self, now: Mono, group: &GroupId, next: &mut Round) {
+        if let Some(membership) = self.groups.get_mut(group) {
+            membership.expire(now, &mut self.epochs);
+        }
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            rebalance.expire(now);
+        }
+        self.log_changes(group, next);
+    }
+
+    /// Like [`Self::expire`], but for all groups.
+    pub(super) fn expire_all(&mut self, now: Mono, next: &mut Round) {
+        for membership in self.groups.values_mut() {
+            membership.expire(now, &mut self.epochs);
+        }
+        for rebalance in self.rebalances.values_mut() {
+            rebalance.expire(now);
+        }
+        self.log_all_changes(next);
+    }
+
+    /// Removes all members from deleted topics.
+    pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>, next: &mut Round) {
+        for membership in self.groups.values_mut() {
+            for topic in deleted {
+                membership.drop_topic(*topic, &mut self.epochs);
+            }
+        }
+        self.log_all_changes(next);
+    }
+
+    /// Adds the log records for a group's changes, and removes the group if it has no members.
+    pub(super) fn log_changes(&mut self, group: &GroupId, next: &mut Round) {
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            next.records.extend(rebalance.take_changes(group));
+            if rebalance.is_empty() {
+                self.rebalances.remove(group);
+            }
+        }
+        if let Some(membership) = self.groups.get_mut(group) {
+            next.records.extend(take_change(group, membership));
+            if membership.is_empty() {
+                self.groups.remove(group);
+            }
+        }
+    }
+
+    fn log_all_changes(&mut self, next: &mut Round) {
+        self.rebalances.retain(|group, rebalance| {
+            next.records.extend(rebalance.take_changes(group));
+            !rebalance.is_empty()
+        });
+        self.groups.retain(|group, membership| {
+            next.records.extend(take_change(group, membership));
+            !membership.is_empty()
+        });
+    }
+}
+
+/// Returns the log record of a membership that has changed since the previous call.
+fn take_change(group: &GroupId, membership: &mut Membership) -> Option<Record> {
+    if !std::mem::take(&mut membership.changed) {
+        return None;
+    }
+    let stored = Some(&*membership).filter(|membership| !membership.is_empty());
+    Some(records::of_group(group, stored))
+}
+
+/// Reassembles the member id that [`split`] took apart.
+fn kafka_member_id(commit: &CommitOffset) -> Option<ConsumerId> {
+    let name = commit.consumer.as_ref()?;
+    match &commit.instance {
+        Some(process) => ConsumerId::try_from(format!("{}-{process}", name.as_str())).ok(),
+        None => Some(name.clone()),
+    }
+}
