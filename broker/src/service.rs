@@ -40,6 +40,7 @@ mod tenants;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
+use pubsub_core::feature::Feature;
 use crate::auth::Access;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::members::Members;
@@ -127,8 +128,8 @@ impl Service {
     }
 
     /// See [`Broker::reaches`].
-    pub(crate) fn reaches(&self, level: u16) -> bool {
-        self.broker.reaches(level)
+    pub(crate) fn reaches(&self, feature: Feature) -> bool {
+        self.broker.reaches(feature)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -14,7 +14,6 @@ pub mod requests;
 pub mod transactions;
 
 use codec::{Malformed, Reader};
-use serde::{Deserialize, Serialize};
 
 /// A request type. The discriminant is its Kafka API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +235,7 @@ impl<'a> Head<'a> {
 }
 
 /// A Kafka error code.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(i16)]
 #[allow(missing_docs, reason = "the protocol's own names")]
 pub enum Code {

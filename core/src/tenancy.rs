@@ -5,7 +5,6 @@
 //! A tenant's ids are translated before they reach a partition or a coordinator, so partitions and
 //! coordinators know nothing about tenants.
 
-use crate::group::GroupReply;
 use crate::ids::{ConsumerId, Reader};
 use crate::record::{Batch, Producer};
 use sha2::{Digest, Sha256};
@@ -92,47 +91,6 @@ pub fn tenant_of_reader(reader: &Reader) -> Option<&str> {
         .next()
 }
 
-/// Returns whether a consumer has partitions in which it has never committed.
-pub fn lacks_offsets(joined: &GroupReply) -> bool {
-    matches!(joined, GroupReply::Joined { partitions, positioned, .. } if positioned.len() < partitions.len())
-}
-
-/// Fills in the partitions of `own` that have no committed offset with the offsets from `earlier`.
-/// Those are the offsets that the consumer committed before its principal became a member of a
-/// tenant.
-pub fn inherit_offsets(own: &mut GroupReply, earlier: &GroupReply) {
-    let GroupReply::Joined {
-        partitions,
-        by_others,
-        positioned,
-        ..
-    } = own
-    else {
-        return;
-    };
-    let GroupReply::Joined {
-        partitions: offsets,
-        by_others: others,
-        positioned: known,
-        ..
-    } = earlier
-    else {
-        return;
-    };
-    // All lists are sorted by partition.
-    for ((partition, committed), (_, offset)) in partitions.iter_mut().zip(offsets) {
-        if let (Err(at), Ok(_)) = (
-            positioned.binary_search(partition),
-            known.binary_search(partition),
-        ) {
-            *committed = *offset;
-            positioned.insert(at, *partition);
-            by_others.extend(others.binary_search(partition).ok().map(|_| *partition));
-        }
-    }
-    by_others.sort_unstable();
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -151,21 +109,6 @@ mod tests {
         builder.build(0, LeaderEpoch(0), 0).unwrap()
     }
 
-    fn joined(offsets: [Option<i64>; 3], by_others: &[u32]) -> GroupReply {
-        GroupReply::Joined {
-            member_epoch: 0,
-            partitions: (0..)
-                .zip(offsets.map(|offset| offset.unwrap_or(-1)))
-                .collect(),
-            by_others: by_others.to_vec(),
-            positioned: (0..)
-                .zip(offsets)
-                .filter_map(|(partition, offset)| offset.map(|_| partition))
-                .collect(),
-            session_timeout_ms: 0,
-        }
-    }
-
     #[test]
     fn batches_without_a_producer_and_those_of_transactions_are_not_changed() {
         let producer = ProducerEpoch { id: 7, epoch: 0 };
@@ -178,14 +121,6 @@ mod tests {
         for batch in [batch(None), marker] {
             assert_eq!(scoped_batch("a", batch.clone()).bytes(), batch.bytes());
         }
-    }
-
-    #[test]
-    fn earlier_offsets_apply_only_where_the_tenant_has_not_committed() {
-        let mut own = joined([None, Some(-1), None], &[]);
-        inherit_offsets(&mut own, &joined([Some(4), Some(9), None], &[0, 1]));
-        assert_eq!(own, joined([Some(4), Some(-1), None], &[0]));
-        assert!(lacks_offsets(&own) && !lacks_offsets(&joined([Some(-1); 3], &[])));
     }
 
     proptest! {

@@ -28,8 +28,9 @@ const NAMES_REFUSED: &[&str] = &[
 /// The crates that each crate may depend on. Broker, discovery and operator don't depend on each
 /// other.
 const DIRECTIONS: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("client", &["core"]),
+    ("api", &[]),
+    ("core", &["api"]),
+    ("client", &["api"]),
     ("broker", &["core", "client"]),
     ("discovery", &["core", "client"]),
     ("operator", &["core", "client"]),
@@ -138,7 +139,7 @@ const CYCLE_ADVICE: &str = "move what two files need from each other into a thir
 #[test]
 fn imports_have_no_cycles() {
     let mut complaints = Vec::new();
-    for package in ["core", "client", "discovery", "operator", "cli"] {
+    for package in ["api", "core", "client", "discovery", "operator", "cli"] {
         complaints.extend(
             modules_of(package)
                 .cycles()
@@ -221,7 +222,7 @@ fn crates_depend_on_each_other_in_one_direction() {
     }
     assert_none(
         complaints,
-        "core <- client <- {broker, discovery, operator} <- cli, tests",
+        "api <- {core, client} <- {broker, discovery, operator} <- cli, tests",
     );
 }
 
@@ -267,6 +268,7 @@ fn words_in_code(text: &str) -> BTreeSet<&str> {
 #[test]
 fn every_path_on_the_map_exists() {
     let tops = [
+        "api/",
         "core/",
         "client/",
         "clients/",

@@ -249,32 +249,6 @@ impl Batch {
         Ok((wrap(&batch.kafka_with(count, &records))?, sizes))
     }
 
-    /// Wraps the batches of a Fetch response, so that [`Batch::to_kafka`] returns each unchanged.
-    /// Returns `None` if any batch is malformed.
-    pub fn of_fetched(mut fetched: &[u8]) -> Option<Vec<Self>> {
-        let mut batches = Vec::new();
-        while !fetched.is_empty() {
-            let length = usize::try_from(u32::from_be_bytes(be(fetched.get(..HEAD)?, 8))).ok()?;
-            let inner = fetched
-                .split_off(..length.checked_add(12)?)
-                .filter(|inner| inner.len() >= HEAD)?;
-            let count = u32::from_be_bytes(be(inner, 23)).saturating_add(1);
-            let builder = BatchBuilder {
-                frames: BytesMut::from(inner),
-                count,
-                producer: None,
-                flags: FLAGS,
-            };
-            let epoch = LeaderEpoch(u32::from_be_bytes(be(inner, 12)));
-            batches.push(
-                builder
-                    .build(u64::from_be_bytes(be(inner, 0)), epoch, 0)
-                    .ok()?,
-            );
-        }
-        Some(batches)
-    }
-
     /// Validates a stored Kafka batch, which may be sparse. The checks are those of
     /// [`Batch::of_kafka`], except that a record may have any number of headers.
     ///
@@ -705,22 +679,6 @@ mod tests {
             assert_eq!(read.to_kafka().unwrap()[16..], bytes[16..]);
             assert_eq!(read.to_kafka().unwrap()[..8], 40_u64.to_be_bytes());
         }
-    }
-
-    #[test]
-    fn the_batches_of_a_fetch_response_are_wrapped_without_a_change() {
-        let fetched = [ours().to_kafka().unwrap().to_vec(), sent(2, snapped)];
-        let whole = fetched.concat();
-        let wrapped = Batch::of_fetched(&whole).unwrap();
-        assert_eq!(
-            wrapped
-                .iter()
-                .map(|batch| batch.to_kafka().unwrap())
-                .collect::<Vec<_>>(),
-            fetched
-        );
-        assert_eq!(wrapped[0].end_offset(), ours().end_offset());
-        assert_eq!(Batch::of_fetched(&whole[..whole.len() - 1]), None);
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Resolves a reader's start position (a keyword, an offset or a time) to an offset.
 
-use pubsub_core::feature::Feature;
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};

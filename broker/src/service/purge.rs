@@ -9,7 +9,7 @@ use crate::service::topics::Topic;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::control::check_owner;
-use pubsub_core::group::GroupRequest;
+use pubsub_core::group::requests;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::{Request, Start};
@@ -108,10 +108,7 @@ impl Service {
             // on their next scan.
             let _ = self
                 .group(
-                    GroupRequest::Purged {
-                        topic: id,
-                        log_starts,
-                    },
+                    requests::purged(id, log_starts),
                     Instant::now() + PEER_WAIT,
                 )
                 .await;

@@ -1,6 +1,5 @@
 //! Computes a rebalance plan, and collects the partition sizes that it needs.
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};

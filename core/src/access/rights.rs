@@ -1,7 +1,7 @@
 //! A caller's permissions, derived from its grants, its tenants and whether it is an administrator.
 
 use crate::access::{
-    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, User, What, fits,
+    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, What, fits,
     source_topic, subjects_fault,
 };
 use crate::control::image::Tenants;

@@ -5,7 +5,6 @@
 //! records were stored. After a pause, no publishers are waiting. Pauses are not persisted and no
 //! safety rule depends on them, so a lost message only costs time.
 
-use crate::feature::Feature;
 use super::image::{Image, Op};
 use super::timing::Timing;
 use crate::Mono;

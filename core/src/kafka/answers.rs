@@ -7,7 +7,6 @@ use super::{Api, Code};
 use crate::ids::Offset;
 use crate::isolation::Aborted;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Writes an ApiVersions response. With `has_transactions`, clients may use version 2 of the
@@ -231,23 +230,19 @@ pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produce
 }
 
 /// The result of fetching one partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
     pub code: Code,
     /// Records below this offset may be read.
     pub high_watermark: u64,
     /// The offset of the oldest record.
     pub log_start: u64,
-    /// The last stable offset, below which all transactions are decided. It is not serialized,
-    /// because the older brokers that exchange this type have no transactions.
-    #[serde(skip)]
+    /// The last stable offset, below which all transactions are decided.
     pub last_stable: u64,
     /// The aborted transactions among the batches. `None` for a consumer that reads uncommitted
     /// records.
-    #[serde(skip)]
     pub aborted: Option<Vec<Aborted>>,
-    /// Whole batches. Between brokers, they are sent after the serialized fields.
-    #[serde(skip)]
+    /// Whole batches.
     pub batches: Vec<Bytes>,
 }
 
@@ -294,7 +289,7 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
 }
 
 /// The result for one partition of a ListOffsets request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub code: Code,
     /// The offset that was found, if any.

@@ -5,7 +5,6 @@ use super::repeats;
 use crate::isolation::Isolation;
 use crate::limits::{PARTITIONS_MAX, TOPIC_NAME_BYTES_MAX};
 use crate::record::timestamps::TimeQuery;
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// A partition index with the request's data for that partition.
@@ -86,7 +85,7 @@ impl<'a> Produce<'a> {
 }
 
 /// One partition of a `Fetch` request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchFrom {
     /// The leader epoch that the client knows, or −1 for none.
     pub leader_epoch: i32,

@@ -1,6 +1,7 @@
 //! TLS between the processes of a cluster, and for clients that verify a certificate.
 
 use pubsub_client::Client;
+use pubsub_client::admin::Guard;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::record::NewRecord;
@@ -87,7 +88,7 @@ async fn a_cluster_runs_without_one_plain_connection() {
     eventually("the topic is made", READY_DEADLINE, async || {
         insider
             .admin()
-            .create_topic(&topic)
+            .ensure_topic(&topic, &Guard::default())
             .await
             .map(|_| ())
             .map_err(Into::into)
@@ -144,7 +145,7 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         Credentials::None,
     );
     let topic = serde_json::from_value(json!({"name": "renewed"})).unwrap();
-    steady.admin().create_topic(&topic).await.unwrap();
+    steady.admin().ensure_topic(&topic, &Guard::default()).await.unwrap();
     let done = Arc::new(AtomicBool::new(false));
     let publishing = tokio::spawn({
         let done = done.clone();

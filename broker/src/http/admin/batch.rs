@@ -109,7 +109,7 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
     let partitions = |item: &Item| {
         item.wanted
             .as_ref()
-            .map_or(0, |wanted| wanted.request.partitions.unwrap_or(1))
+            .map_or(0, |wanted| wanted.partitions.unwrap_or(1))
     };
     let partitions: u64 = items.iter().map(|item| u64::from(partitions(item))).sum();
     if partitions > BATCH_PARTITIONS_MAX {

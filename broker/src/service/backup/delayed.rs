@@ -99,7 +99,7 @@ pub(crate) async fn import(
     let (delays, known_at) = service
         .delay_topic(Instant::now() + COMMIT_WAIT / 4)
         .await?;
-    let batch = backup::delayed_import_batch(import, to, known_at, crate::clock::trusted_ms())
+    let batch = backup::delayed_import_batch(&import, to, known_at, crate::clock::trusted_ms())
         .map_err(|error| invalid(&error))?;
     service.admit_publish(cx, name, batch.bytes().len())?;
     let end = u64::from(import.sequence) + u64::from(batch.count());

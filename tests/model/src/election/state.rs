@@ -58,7 +58,7 @@ pub struct Voter {
     pub rolled_back: bool,
 }
 
-/// A message; see `core/src/wire/internal.rs`.
+/// A message; see `core/src/peer/messages.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Message {
     Claim {
