@@ -1,5 +1,5 @@
-//! The unchanged examples and guide programs of each release. This test binary compiles only if
-//! they still compile.
+//! The unchanged examples and guide programs of each release, and generated programs that use every
+//! public item of its client. This test binary compiles only if they still compile.
 
 // These programs are never called, and newer lints and deprecations must not force edits to them.
 #![allow(dead_code, deprecated, clippy::all, clippy::print_stdout)]
@@ -35,3 +35,13 @@ mod guide_publish_0_3_0;
 #[rustfmt::skip]
 #[path = "../../../golden/released/0.3.0/rust/guide_work.rs"]
 mod guide_work_0_3_0;
+
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.1.0/rust/items.rs"]
+mod items_0_1_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.2.0/rust/items.rs"]
+mod items_0_2_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.3.0/rust/items.rs"]
+mod items_0_3_0;
