@@ -318,17 +318,18 @@ impl Replicas {
     pub fn new(now: Mono, config: ReplicasConfig, mut stored: Vec<StoredReplica>) -> Self {
         let mut receipts = receipts::Table::default();
         for replica in &mut stored {
-            replica
-                .receipts
-                .drain(..)
-                .for_each(|row| receipts.load(now, replica.partition, row));
+            for row in replica.receipts.drain(..) {
+                receipts.load(now, replica.partition, row);
+            }
         }
+
         let mut replicas = stored
             .into_iter()
             .map(|stored| (stored.partition, Replica::new(log::Log::stored(stored))))
             .collect();
         let mut expiry = expiry::Expiry::default();
         expiry.load(&mut replicas);
+
         Self {
             rules: config.rules,
             config,
@@ -370,6 +371,7 @@ impl Replicas {
         self.steady += passed.min(self.ms(STALL_MS));
         self.now += passed;
         self.receipts.sweep(self.now);
+
         match input {
             Input::Image(image) => self.obey(image),
             Input::Append {
@@ -379,33 +381,28 @@ impl Replicas {
                 acks,
                 expected_offset,
             } => {
-                self.gather(
-                    partition,
-                    appends::Append {
-                        ticket,
-                        batch,
-                        acks,
-                        expected_offset,
-                        restored: false,
-                    },
-                );
+                let append = appends::Append {
+                    ticket,
+                    batch,
+                    acks,
+                    expected_offset,
+                    restored: false,
+                };
+                self.gather(partition, append);
             }
             Input::Restore {
                 ticket,
                 partition,
                 batch,
             } => {
-                let (acks, expected_offset) = (Acks::All, Some(batch.base_offset()));
-                self.gather(
-                    partition,
-                    appends::Append {
-                        ticket,
-                        batch,
-                        acks,
-                        expected_offset,
-                        restored: true,
-                    },
-                );
+                let append = appends::Append {
+                    ticket,
+                    expected_offset: Some(batch.base_offset()),
+                    batch,
+                    acks: Acks::All,
+                    restored: true,
+                };
+                self.gather(partition, append);
             }
             Input::Flush { now_ms } => self.flush(now_ms),
             Input::Written { id } => self.written(id),
@@ -435,18 +432,18 @@ impl Replicas {
             Input::Health(health) => self.assessed(health),
             Input::Tick => self.fire_timers(),
         }
+
+        // Most inputs only note what has changed. The resulting work is done here, once per step.
         self.finish()
     }
 
     /// Returns when the next [`Input::Tick`] is due.
     pub fn deadline(&self) -> Mono {
+        let timer = self.timers.first();
         let round = self.rounds.deadline(!self.gathered.is_empty());
-        self.timers
-            .first()
-            .into_iter()
-            .chain(round)
-            .min()
-            .unwrap_or(self.now + IDLE_MS)
+
+        let earliest = timer.into_iter().chain(round).min();
+        earliest.unwrap_or(self.now + IDLE_MS)
     }
 
     /// Returns the visible state of one replica.
@@ -476,10 +473,12 @@ impl Replicas {
     /// may use the reserved disk space, so that consumers can still commit and drain a cluster
     /// whose disks are full.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
+        if self.storage_healthy {
+            return true;
+        }
+
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
-        self.storage_healthy
-            || (self.reserve_available
-                && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC))
+        self.reserve_available && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC)
     }
 
     fn fire_timers(&mut self) {
@@ -511,30 +510,39 @@ impl Replicas {
 
     /// Completes a step and returns its actions. Work is batched per partition and per link.
     fn finish(&mut self) -> Vec<Action> {
+        // Settle first, because a commit that has just completed lets the next one start. Then
+        // settle the partitions that were appended to.
         let acknowledged = self.settle_touched();
         if self.rounds.is_open(self.now, acknowledged) {
             self.place_gathered();
         }
         self.settle_touched();
+
         self.wake_deferred();
         while let Some(id) = self.busy.pop_first() {
             self.pump(id);
         }
+
         self.seal();
         self.arm_persist();
+        self.take_actions()
+    }
+
+    /// Returns the actions of this step, in the order in which the shell must perform them.
+    fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = std::mem::take(&mut self.out.pushes);
         actions.append(&mut self.out.writes);
+
         // Publish the views before the acknowledgements, so that a client that knows of a record
         // can read it.
         for partition in std::mem::take(&mut self.seen) {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();
             }
-            actions.push(Action::Visible {
-                partition,
-                view: self.view(partition),
-            });
+            let view = self.view(partition);
+            actions.push(Action::Visible { partition, view });
         }
+
         actions.append(&mut self.out.rest);
         actions
     }

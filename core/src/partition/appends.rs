@@ -2,7 +2,7 @@
 //! written in groups.
 
 use super::leader::{Lag, Waiting};
-use super::producers::Verdict;
+use super::producers::{Original, Verdict};
 use super::receipts::{claim_of, issue};
 use super::replica::Replica;
 use super::{Acks, Action, AppendError, Appended, Replicas};
@@ -20,7 +20,7 @@ pub(super) struct Gathered {
     pub(super) appends: Vec<Append>,
     bytes: usize,
     /// Whether any of these publishes is acknowledged without waiting for followers.
-    hasty: bool,
+    is_urgent: bool,
 }
 
 /// The minimum size of a batch that is compressed. Smaller batches gain nothing.
@@ -43,10 +43,7 @@ enum Decision {
     Place,
     /// The records are a duplicate. Nothing is appended, and the response has their original
     /// offset.
-    Held {
-        base_offset: Offset,
-        timestamp_ms: i64,
-    },
+    Duplicate(Original),
     Refuse(AppendError),
 }
 
@@ -58,44 +55,55 @@ struct Group {
     appends: Vec<Append>,
     records: usize,
     bytes: usize,
-    closed: bool,
+    /// Whether the group holds a batch that must not be merged.
+    is_closed: bool,
     /// The idempotency keys in the group. A repeated key starts a new group, because a duplicate
     /// can be detected only once the original is in the log.
     keys: BTreeSet<KeyHash>,
 }
 
 impl Group {
-    fn takes(&self, append: &Append) -> bool {
-        let plain = !stays_alone(append) && !self.closed;
-        let fits = self.records + count(append) <= BATCH_RECORDS_MAX
-            && self.bytes + frames(append) + HEADER_BYTES <= BATCH_BYTES_MAX;
-        let repeats = claim_of(&append.batch).is_some_and(|claim| self.keys.contains(&claim.key));
-        self.appends.is_empty() || (plain && fits && !repeats)
+    fn accepts(&self, append: &Append) -> bool {
+        if self.appends.is_empty() {
+            return true;
+        }
+
+        let can_merge = append.is_mergeable() && !self.is_closed;
+        let fits = self.records + append.records() <= BATCH_RECORDS_MAX
+            && self.bytes + append.record_bytes() + HEADER_BYTES <= BATCH_BYTES_MAX;
+        let repeats_key =
+            claim_of(&append.batch).is_some_and(|claim| self.keys.contains(&claim.key));
+        can_merge && fits && !repeats_key
     }
 
     fn push(&mut self, append: Append) {
-        self.records += count(&append);
-        self.bytes += frames(&append);
-        self.closed = stays_alone(&append);
-        self.keys
-            .extend(claim_of(&append.batch).map(|claim| claim.key));
+        self.records += append.records();
+        self.bytes += append.record_bytes();
+        self.is_closed = !append.is_mergeable();
+        if let Some(claim) = claim_of(&append.batch) {
+            self.keys.insert(claim.key);
+        }
         self.appends.push(append);
     }
 }
 
-fn stays_alone(append: &Append) -> bool {
-    !append.batch.producer_id().is_nil() || !append.batch.is_plain() || append.restored
-}
+impl Append {
+    fn is_mergeable(&self) -> bool {
+        self.batch.producer_id().is_nil() && self.batch.is_plain() && !self.restored
+    }
 
-fn count(append: &Append) -> usize {
-    usize::try_from(append.batch.count()).unwrap_or(usize::MAX)
-}
+    fn records(&self) -> usize {
+        usize::try_from(self.batch.count()).unwrap_or(usize::MAX)
+    }
 
-fn frames(append: &Append) -> usize {
-    append.batch.bytes().len() - HEADER_BYTES
+    /// Returns the size of the batch without its header.
+    fn record_bytes(&self) -> usize {
+        self.batch.bytes().len() - HEADER_BYTES
+    }
 }
 
 impl Replicas {
+    /// Holds an append until its partition's next batch is built, or rejects it.
     pub(super) fn gather(&mut self, partition: TopicPartition, append: Append) {
         if let Err(error) = self.admit(partition, append.acks) {
             self.out.rest.push(Action::Acked {
@@ -104,13 +112,17 @@ impl Replicas {
             });
             return;
         }
+
+        // Waiting for a larger batch pays off only if the publisher waits for followers anyway.
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
-        let is_urgent =
-            append.acks != Acks::All || leading.is_none_or(|leading| leading.isr.len() < 2);
-        self.rounds.arrived(append.batch.bytes().len(), is_urgent);
+        let is_alone = leading.is_none_or(|leading| leading.isr.len() < 2);
+        let is_urgent = append.acks != Acks::All || is_alone;
+        let bytes = append.batch.bytes().len();
+        self.rounds.arrived(bytes, is_urgent);
+
         let gathered = self.gathered.entry(partition).or_default();
-        gathered.bytes += append.batch.bytes().len();
-        gathered.hasty |= is_urgent;
+        gathered.bytes += bytes;
+        gathered.is_urgent |= is_urgent;
         gathered.appends.push(append);
     }
 
@@ -125,9 +137,11 @@ impl Replicas {
         if !self.has_space_for(partition) {
             return Err(AppendError::StorageFull);
         }
-        let (alive, min_isr) = (leading.alive, leading.min_isr);
-        if acks == Acks::All && alive < min_isr {
-            return Err(AppendError::NotEnoughReplicas { alive, min_isr });
+        if acks == Acks::All && leading.alive < leading.min_isr {
+            return Err(AppendError::NotEnoughReplicas {
+                alive: leading.alive,
+                min_isr: leading.min_isr,
+            });
         }
         Ok(())
     }
@@ -148,43 +162,44 @@ impl Replicas {
             .filter(|partition| !self.is_busy(**partition))
             .copied()
             .collect();
+
         for partition in idle {
             let Some(gathered) = self.gathered.remove(&partition) else {
                 continue;
             };
+
             let now_ms = self.wall.saturating_add_unsigned(self.now);
-            let log_end = |machine: &Self| {
-                machine
-                    .replicas
-                    .get(&partition)
-                    .map(|replica| replica.log.end)
-            };
-            let before = log_end(self);
+            let end_before = self.log_end(partition);
             self.place_all(partition, gathered.appends, now_ms);
             self.touched.insert(partition);
-            if log_end(self) != before {
+
+            // The log does not grow if all the appends were duplicates or were rejected.
+            if self.log_end(partition) != end_before {
                 self.note_appended(partition);
-                if !gathered.hasty {
+                if !gathered.is_urgent {
                     self.rounds.started(self.now);
                 }
             }
         }
     }
 
+    fn log_end(&self, partition: TopicPartition) -> Option<Offset> {
+        self.replicas.get(&partition).map(|replica| replica.log.end)
+    }
+
     /// Decides on each append in order, because each decision depends on the appends before it.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
         let mut group = Group::default();
         for append in appends {
-            if !group.takes(&append) {
-                self.place(partition, std::mem::take(&mut group).appends, now_ms);
+            if !group.accepts(&append) {
+                let full_group = std::mem::take(&mut group);
+                self.place(partition, full_group.appends, now_ms);
             }
+
             match self.decide(partition, group.records, &append) {
                 Decision::Place => group.push(append),
-                Decision::Held {
-                    base_offset,
-                    timestamp_ms,
-                } => {
-                    self.repeat(partition, &append, base_offset, timestamp_ms);
+                Decision::Duplicate(original) => {
+                    self.acknowledge_duplicate(partition, &append, original)
                 }
                 Decision::Refuse(error) => self.refuse(partition, append.ticket, error),
             }
@@ -198,81 +213,79 @@ impl Replicas {
         let Some(log) = self.replicas.get(&partition).map(|replica| &replica.log) else {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
         };
+
+        // Look for duplicates first. A retry succeeds although the log has grown past the offset
+        // that it expects.
         match log.judge(&append.batch, self.rules) {
-            Verdict::Held {
-                base_offset,
-                timestamp_ms,
-            } => {
-                return Decision::Held {
-                    base_offset,
-                    timestamp_ms,
-                };
-            }
-            Verdict::Refused(error) => return Decision::Refuse(error),
             Verdict::New => {}
+            Verdict::Duplicate(original) => return Decision::Duplicate(original),
+            Verdict::Refused(error) => return Decision::Refuse(error),
         }
-        match claim_of(&append.batch).map(|claim| self.judge_claim(partition, claim)) {
-            Some(Ok(Some((base_offset, timestamp_ms)))) => {
-                return Decision::Held {
-                    base_offset,
-                    timestamp_ms,
-                };
+        if let Some(claim) = claim_of(&append.batch) {
+            match self.judge_claim(partition, claim) {
+                Verdict::New => {}
+                Verdict::Duplicate(original) => return Decision::Duplicate(original),
+                Verdict::Refused(error) => return Decision::Refuse(error),
             }
-            Some(Err(error)) => return Decision::Refuse(error),
-            Some(Ok(None)) | None => {}
         }
+
         let log_end = log.end + u64::try_from(grouped).unwrap_or(u64::MAX);
-        match append.expected_offset {
-            Some(expected) if expected != log_end => {
-                Decision::Refuse(AppendError::UnexpectedEnd { log_end })
-            }
-            // A gap batch covers many offsets with few bytes, so a log can actually reach the
-            // offset limit. Reject the append, because a write beyond the offsets that the store
-            // supports would stop the broker.
-            _ if log_end + u64::from(append.batch.count()) > OFFSET_END => {
-                Decision::Refuse(AppendError::StorageFull)
-            }
-            Some(_) | None => Decision::Place,
+        if append
+            .expected_offset
+            .is_some_and(|expected| expected != log_end)
+        {
+            return Decision::Refuse(AppendError::UnexpectedEnd { log_end });
         }
+
+        // A gap batch covers many offsets with few bytes, so a log can actually reach the offset
+        // limit. Reject the append, because a write beyond the offsets that the store supports
+        // would stop the broker.
+        if log_end + u64::from(append.batch.count()) > OFFSET_END {
+            return Decision::Refuse(AppendError::StorageFull);
+        }
+        Decision::Place
     }
 
     /// Acknowledges a duplicate once the original records are as durable as its `acks` setting
     /// requires.
-    fn repeat(
+    fn acknowledge_duplicate(
         &mut self,
         partition: TopicPartition,
         append: &Append,
-        base_offset: Offset,
-        timestamp_ms: i64,
+        original: Original,
     ) {
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        let leader_epoch = log.epochs.epoch_at(base_offset).unwrap_or(log.leader_epoch);
-        let appended = Appended {
-            base_offset,
-            timestamp_ms,
-            leader_epoch,
-            isr: Vec::new(),
-            duplicate: true,
-        };
-        let end = base_offset + u64::from(append.batch.count());
-        let done = leading.wait(
-            append.acks,
-            Waiting {
-                end,
-                ticket: append.ticket,
-                appended,
+
+        let original_epoch = log.epochs.epoch_at(original.base_offset);
+        let waiting = Waiting {
+            end: original.base_offset + u64::from(append.batch.count()),
+            ticket: append.ticket,
+            appended: Appended {
+                base_offset: original.base_offset,
+                timestamp_ms: original.timestamp_ms,
+                leader_epoch: original_epoch.unwrap_or(log.leader_epoch),
+                isr: Vec::new(),
+                duplicate: true,
             },
-        );
-        self.answer_now(partition, done);
+        };
+
+        let immediate = leading.wait(append.acks, waiting);
+        self.acknowledge_now(partition, immediate);
     }
 
-    fn answer_now(&mut self, partition: TopicPartition, done: impl IntoIterator<Item = Waiting>) {
+    /// Acknowledges publishes that wait for nothing.
+    fn acknowledge_now(
+        &mut self,
+        partition: TopicPartition,
+        publishes: impl IntoIterator<Item = Waiting>,
+    ) {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
             return;
         };
-        for waiting in done {
+
+        for waiting in publishes {
             let appended = Appended {
                 isr: leading.isr.clone(),
                 ..waiting.appended
@@ -289,111 +302,118 @@ impl Replicas {
     /// it, because the next batch could not be sent yet anyway. Waiting merges several batches into
     /// one larger batch, which needs only one commit on each replica.
     fn is_busy(&self, partition: TopicPartition) -> bool {
-        let led = self
-            .replicas
-            .get(&partition)
-            .and_then(|mine| mine.leading().map(|leading| (mine, leading)));
-        let (Some((replica, leading)), Some(gathered)) = (led, self.gathered.get(&partition))
-        else {
+        let Some(replica) = self.replicas.get(&partition) else {
             return false;
         };
-        if gathered.hasty || gathered.bytes >= GATHER_BYTES_MAX || leading.isr.len() < 2 {
+        let Some(leading) = replica.leading() else {
+            return false;
+        };
+        let Some(gathered) = self.gathered.get(&partition) else {
+            return false;
+        };
+        if gathered.is_urgent || gathered.bytes >= GATHER_BYTES_MAX || leading.isr.len() < 2 {
             return false;
         }
-        let under_way = |id| {
+
+        let is_syncing = replica.log.synced_end < replica.log.end;
+        let has_batch_in_flight = |id| {
             self.links
                 .get(id)
                 .is_some_and(|link| link.carries(partition))
         };
-        replica.log.synced_end < replica.log.end || leading.isr.iter().any(under_way)
+        is_syncing || leading.isr.iter().any(has_batch_in_flight)
     }
 
+    /// Appends a group to the log as one batch, and queues its publishers for acknowledgement.
     fn place(&mut self, partition: TopicPartition, group: Vec<Append>, now_ms: i64) {
         if group.is_empty() {
             return;
         }
-        let id = self.writes.id();
+        let write_id = self.writes.id();
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        let batch = merged(&group, log.end, log.leader_epoch, now_ms);
-        let how = leading
-            .compression
-            .filter(|_| batch.bytes().len() >= COMPRESSED_FROM_BYTES);
-        let batch = how.and_then(|how| batch.compressed(how)).unwrap_or(batch);
+
+        // The batch gets its final bytes here. Followers store the same bytes (R2).
         let mut base_offset = log.end;
         let leader_epoch = log.leader_epoch;
-        let write = self.writes.stage(partition, log);
-        log.append(id, write, &batch);
-        for receipts in issue(&batch, group.iter().map(|append| &append.batch)) {
-            write
-                .receipts
-                .push(self.receipts.enter(self.now, partition, receipts));
-        }
-        self.published_at = Some(self.now);
-        for id in leading
-            .followers
-            .keys()
-            .filter(|id| leading.is_throttled(**id))
+        let mut batch = merged(&group, base_offset, leader_epoch, now_ms);
+        if let Some(compression) = leading.compression
+            && batch.bytes().len() >= COMPRESSED_FROM_BYTES
+            && let Some(compressed) = batch.compressed(compression)
         {
-            self.links
-                .entry(*id)
-                .or_default()
-                .note_published(batch.bytes().len());
+            batch = compressed;
         }
+
+        // The receipts of idempotency keys are stored in the same commit as their records.
+        let write = self.writes.stage(partition, log);
+        log.append(write_id, write, &batch);
+        for receipts in issue(&batch, group.iter().map(|append| &append.batch)) {
+            let stored = self.receipts.enter(self.now, partition, receipts);
+            write.receipts.push(stored);
+        }
+
+        // A throttled follower may copy newly published bytes without a pause.
+        self.published_at = Some(self.now);
+        for id in leading.followers.keys() {
+            if leading.is_throttled(*id) {
+                let link = self.links.entry(*id).or_default();
+                link.note_published(batch.bytes().len());
+            }
+        }
+
+        // Keep the batch in memory for the followers. If all tails together grow too large, this
+        // partition's followers are served from disk instead.
         if !leading.followers.is_empty() {
-            let before = leading.tail.bytes();
+            let other_tails_bytes = self.tail_bytes - leading.tail.bytes();
             leading.tail.push(batch);
-            if self.tail_bytes - before + leading.tail.bytes() > TAILS_BYTES_MAX {
+            if other_tails_bytes + leading.tail.bytes() > TAILS_BYTES_MAX {
                 leading.tail.clear();
             }
-            self.tail_bytes = self.tail_bytes - before + leading.tail.bytes();
+            self.tail_bytes = other_tails_bytes + leading.tail.bytes();
         }
-        let mut done = Vec::new();
+
+        let mut immediate = Vec::new();
         for append in group {
             let end = base_offset + u64::from(append.batch.count());
-            let (timestamp_ms, isr) = (now_ms, Vec::new());
-            let appended = Appended {
-                base_offset,
-                timestamp_ms,
-                leader_epoch,
-                isr,
-                duplicate: false,
-            };
-            base_offset = end;
-            done.extend(leading.wait(
-                append.acks,
-                Waiting {
-                    end,
-                    ticket: append.ticket,
-                    appended,
+            let waiting = Waiting {
+                end,
+                ticket: append.ticket,
+                appended: Appended {
+                    base_offset,
+                    timestamp_ms: now_ms,
+                    leader_epoch,
+                    // The ISR is filled in when the publish is acknowledged.
+                    isr: Vec::new(),
+                    duplicate: false,
                 },
-            ));
+            };
+            immediate.extend(leading.wait(append.acks, waiting));
+            base_offset = end;
         }
-        self.answer_now(partition, done);
+        self.acknowledge_now(partition, immediate);
     }
 
     /// Starts the lag timers of the ISR members after an append, and wakes their links. The timers
     /// run until the members catch up.
     fn note_appended(&mut self, partition: TopicPartition) {
-        let steady = self.steady;
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
+
         for (id, progress) in &mut leading.followers {
             if progress.lag.is_none() && leading.isr.contains(id) {
-                progress.lag = Some(Lag {
-                    before: 0,
-                    since: Some(steady),
-                });
+                progress.lag = Some(Lag::running_since(self.steady));
                 self.behind.insert((partition, *id));
             }
         }
+
         self.arm_lag();
         self.wake_followers(partition);
     }
 }
 
+/// Returns the records of a group as one batch, with their offsets, leader epoch and timestamp.
 fn merged(group: &[Append], base_offset: Offset, epoch: LeaderEpoch, now_ms: i64) -> Batch {
     if let [single] = group {
         if single.restored {
@@ -401,6 +421,7 @@ fn merged(group: &[Append], base_offset: Offset, epoch: LeaderEpoch, now_ms: i64
         }
         return single.batch.placed(base_offset, epoch, now_ms);
     }
+
     let mut builder = BatchBuilder::new();
     for append in group {
         builder.append(&append.batch);

@@ -56,7 +56,8 @@ enum Verdict {
 impl Comparison {
     fn verdict(
         &self,
-        (me, own): (BrokerId, &LogSummary),
+        me: BrokerId,
+        own: &LogSummary,
         isr: &[BrokerId],
         required: usize,
         is_overdue: bool,
@@ -108,17 +109,13 @@ impl Replicas {
         entry: &PartitionEntry,
         image: &Image,
     ) -> bool {
-        let is_complete = self
-            .replicas
-            .get(&partition)
-            .is_some_and(|replica| replica.is_complete());
+        let replica = self.replicas.get(&partition);
+        let is_complete = replica.is_some_and(|replica| replica.is_complete());
         let is_upgrading = || {
-            entry
-                .isr
-                .iter()
-                .chain(image.voters.keys())
-                .any(|id| predates_notices(image, *id))
+            let mut involved = entry.isr.iter().chain(image.voters.keys());
+            involved.any(|id| predates_notices(image, *id))
         };
+
         !is_complete
             && entry.isr.len() > 1
             && !is_upgrading()
@@ -172,13 +169,11 @@ impl Replicas {
                     Some((partition, epoch, self.summarize(from, partition, epoch)?))
                 };
                 let logs = terms.into_iter().filter_map(summarize).collect();
-                self.notify(
-                    from,
-                    Notice::Compare(Compare::Response {
-                        broker_epoch: own_epoch,
-                        logs,
-                    }),
-                );
+                let response = Compare::Response {
+                    broker_epoch: own_epoch,
+                    logs,
+                };
+                self.notify(from, Notice::Compare(response));
             }
             Compare::Response { broker_epoch, logs } => {
                 let mut updated = Vec::new();
@@ -206,12 +201,14 @@ impl Replicas {
             .replicas
             .get(&partition)
             .filter(|replica| !matches!(replica.part, Duty::Offline))?;
+
         // Adopt the new epoch first. Otherwise the previous leader could still commit a record that
         // the requesting replica has acknowledged and then lost.
         if epoch > replica.log.leader_epoch {
             self.set_part(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
         }
+
         let replica = self.replicas.get(&partition)?;
         (replica.log.leader_epoch == epoch).then(|| replica.summary())
     }
@@ -222,14 +219,17 @@ impl Replicas {
         &mut self,
         partitions: Vec<TopicPartition>,
     ) -> BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>> {
-        let (mut requests, mut declines) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let mut requests = BTreeMap::<_, Vec<_>>::new();
+        let mut declines = Vec::new();
         let Some(image) = self.image.clone() else {
             return requests;
         };
+
         for partition in partitions {
             let Some(mut comparison) = self.comparisons.open.remove(&partition) else {
                 continue;
             };
+
             let leader_epoch = comparison.leader_epoch;
             match self.judge_comparison(partition, &mut comparison, &image) {
                 None => continue,
@@ -244,22 +244,21 @@ impl Replicas {
                     successor,
                 }),
                 Some(Verdict::Wait(missing)) => {
-                    missing.into_iter().for_each(|id| {
+                    for id in missing {
                         requests
                             .entry(id)
                             .or_default()
-                            .push((partition, leader_epoch))
-                    });
+                            .push((partition, leader_epoch));
+                    }
                 }
             }
             self.comparisons.open.insert(partition, comparison);
         }
 
         for declines in declines.chunks(NOTICE_PARTITIONS_MAX) {
-            image
-                .voters
-                .keys()
-                .for_each(|voter| self.notify(*voter, Notice::Decline(declines.to_vec())));
+            for voter in image.voters.keys() {
+                self.notify(*voter, Notice::Decline(declines.to_vec()));
+            }
         }
         requests
     }
@@ -271,7 +270,8 @@ impl Replicas {
         comparison: &mut Comparison,
         image: &Image,
     ) -> Option<Verdict> {
-        let (entry, replica) = (image.partition(partition)?, self.replicas.get(&partition)?);
+        let entry = image.partition(partition)?;
+        let replica = self.replicas.get(&partition)?;
         let is_current = entry.leader_epoch == comparison.leader_epoch
             && replica.log.leader_epoch == comparison.leader_epoch
             && matches!(replica.part, Duty::Follower);
@@ -283,7 +283,7 @@ impl Replicas {
             let is_same_process = image
                 .brokers
                 .get(id)
-                .is_some_and(|it| it.broker_epoch == *broker_epoch);
+                .is_some_and(|broker| broker.broker_epoch == *broker_epoch);
             is_same_process && image.is_alive(*id) && entry.isr.contains(id)
         });
         if !self.must_compare(partition, entry, image) {
@@ -295,8 +295,11 @@ impl Replicas {
             required = 1;
         }
         let is_overdue = self.steady >= comparison.since + self.ms(ALL_MEMBERS_MS);
+
+        let own = replica.summary();
         Some(comparison.verdict(
-            (self.config.me, &replica.summary()),
+            self.config.me,
+            &own,
             &entry.isr,
             required,
             is_overdue,
@@ -312,14 +315,17 @@ impl Replicas {
         };
         let own = replica.summary();
         let log = &mut replica.log;
+
         for (_, other) in comparison.logs.values() {
-            log.high_watermark = log
-                .high_watermark
-                .max(other.high_watermark.min(own.common_end(other)));
-            log.start = log.start.max(other.start.min(log.high_watermark));
+            let committed = other.high_watermark.min(own.common_end(other));
+            log.high_watermark = log.high_watermark.max(committed);
+
+            let deleted = other.start.min(log.high_watermark);
+            log.start = log.start.max(deleted);
         }
+
         log.epochs.forget_below(log.start);
-        if (log.start, log.high_watermark) != (own.start, own.high_watermark) {
+        if log.start != own.start || log.high_watermark != own.high_watermark {
             self.writes.stage(partition, log);
         }
     }
@@ -332,6 +338,7 @@ impl Replicas {
         if matches!(replica.completeness, Completeness::OnceMatched(target) if end >= target) {
             replica.completeness = Completeness::Complete;
         }
+
         if !self.rules.without(Weakening::NoVerifiedEpoch)
             && let Some(verified) = replica.log.verify(self.writes.id(), end)
         {

@@ -18,46 +18,43 @@ impl Leading {
     /// Returns whether a pending confirmation needs this member to accept a newer request than it
     /// has so far.
     pub(super) fn needs_proof(&self, id: BrokerId) -> bool {
-        let proved = self
-            .followers
-            .get(&id)
-            .map_or(0, |progress| progress.proved);
-        self.confirming
-            .back()
-            .is_some_and(|last| proved <= last.after)
-            && self.may_lead_next(id)
+        let newest_query = self.confirming.back();
+        let is_unproven = newest_query.is_some_and(|query| self.proved_by(id) <= query.after);
+        is_unproven && self.may_lead_next(id)
     }
 
+    /// Returns the number of the newest request that a follower has accepted, or 0 for none.
+    fn proved_by(&self, id: BrokerId) -> u64 {
+        let progress = self.followers.get(&id);
+        progress.map_or(0, |progress| progress.proved)
+    }
+
+    /// Returns whether a broker is in the maximal ISR.
     pub(super) fn may_lead_next(&self, id: BrokerId) -> bool {
-        let adding = self
-            .asked
-            .as_ref()
-            .is_some_and(|asked| asked.adding.contains_key(&id));
-        adding || self.isr.contains(&id)
+        let request = self.asked.as_ref();
+        let is_joining = request.is_some_and(|request| request.adding.contains_key(&id));
+        is_joining || self.isr.contains(&id)
     }
 
     /// Removes and returns the waiting queries for which leadership is confirmed.
     pub(super) fn confirmed(&mut self, me: BrokerId) -> Vec<Confirming> {
-        let adding = self.asked.iter().flat_map(|asked| asked.adding.keys());
+        let adding = self.asked.iter().flat_map(|request| request.adding.keys());
         let members = self
             .isr
             .iter()
             .chain(adding)
             .filter(|member| **member != me);
-        let proved = |member| {
-            self.followers
-                .get(member)
-                .map_or(0, |progress| progress.proved)
-        };
-        let least = members.map(proved).min().unwrap_or(u64::MAX);
-        let mut done = Vec::new();
-        while let Some(proven) = self
+        let proofs = members.map(|member| self.proved_by(*member));
+        let proved_by_all = proofs.min().unwrap_or(u64::MAX);
+
+        let mut confirmed = Vec::new();
+        while let Some(query) = self
             .confirming
-            .pop_front_if(|waiting| waiting.after < least)
+            .pop_front_if(|query| query.after < proved_by_all)
         {
-            done.push(proven);
+            confirmed.push(query);
         }
-        done
+        confirmed
     }
 }
 
@@ -70,14 +67,14 @@ impl Replicas {
         partition: TopicPartition,
         epoch: LeaderEpoch,
     ) {
-        let credulous = self.rules.without(Weakening::UnprovenLeadership);
+        let skips_proof = self.rules.without(Weakening::UnprovenLeadership);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         match led.filter(|(log, _)| log.leader_epoch == epoch) {
             None => self.out.rest.push(Action::Confirmed {
                 ticket,
                 leads: false,
             }),
-            Some(_) if credulous => self.out.rest.push(Action::Confirmed {
+            Some(_) if skips_proof => self.out.rest.push(Action::Confirmed {
                 ticket,
                 leads: true,
             }),
@@ -115,6 +112,7 @@ impl Replicas {
             self.out.rest.push(confirming.answer(false, None));
             return;
         };
+
         leading.confirming.push_back(confirming);
         self.wake_followers(partition);
         self.touched.insert(partition);
@@ -126,9 +124,9 @@ impl Replicas {
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        let done = leading.confirmed(me).into_iter();
-        self.out
-            .rest
-            .extend(done.map(|asker| asker.answer(true, Some(me))));
+
+        let confirmed = leading.confirmed(me).into_iter();
+        let responses = confirmed.map(|query| query.answer(true, Some(me)));
+        self.out.rest.extend(responses);
     }
 }

@@ -19,6 +19,7 @@ impl Replicas {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
+
         let leader_epoch = replica.log.leader_epoch;
         let is_counted_on = entry.leader_epoch <= leader_epoch
             && !self.rules.without(Weakening::DiscardInSameEpoch);
@@ -26,6 +27,7 @@ impl Replicas {
         if is_counted_on || entry.leader.is_none() || replica.log.end == 0 {
             return;
         }
+
         replica.log = Log::default();
         self.receipts.truncate(partition, 0);
         replica.log.leader_epoch = leader_epoch;

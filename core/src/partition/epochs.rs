@@ -20,36 +20,40 @@ impl Epochs {
 
     /// Records an appended batch, and returns whether it starts an epoch.
     pub(super) fn enter(&mut self, epoch: LeaderEpoch, base_offset: Offset) -> bool {
-        let starts = self.starts.last().is_none_or(|last| last.0 != epoch);
-        if starts {
+        let is_new = self
+            .starts
+            .last()
+            .is_none_or(|(newest, _)| *newest != epoch);
+        if is_new {
             self.starts.push((epoch, base_offset));
         }
-        starts
+        is_new
     }
 
     /// Drops the epochs that start at or above `to`.
     pub(super) fn truncate(&mut self, to: Offset) {
-        let kept = self.starts.partition_point(|start| start.1 < to);
+        let kept = self.starts.partition_point(|(_, start)| *start < to);
         self.starts.truncate(kept);
     }
 
     /// Drops the epochs that end below `log_start`. The epoch of the record just before `log_start`
     /// is kept, so that this log can still be compared with a log that has that record.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
-        self.starts
-            .drain(..self.starts.len() - self.since(log_start).len());
+        let dropped = self.starts.len() - self.since(log_start).len();
+        self.starts.drain(..dropped);
     }
 
     /// Returns the epoch of the record before `offset`, and all later epochs.
     pub(super) fn since(&self, offset: Offset) -> &[(LeaderEpoch, Offset)] {
-        let above = self.starts.partition_point(|start| start.1 < offset);
+        let above = self.starts.partition_point(|(_, start)| *start < offset);
         &self.starts[above.saturating_sub(1)..]
     }
 
     /// Returns the epoch of the record at `offset`, which must be in the log.
     pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let above = self.starts.partition_point(|start| start.1 <= offset);
-        above.checked_sub(1).map(|index| self.starts[index].0)
+        let above = self.starts.partition_point(|(_, start)| *start <= offset);
+        let (epoch, _) = self.starts[above.checked_sub(1)?];
+        Some(epoch)
     }
 
     /// Returns the newest epoch that is not above `epoch`, and its end offset in a log that ends at
@@ -59,11 +63,12 @@ impl Epochs {
         epoch: LeaderEpoch,
         log_end: Offset,
     ) -> Option<(LeaderEpoch, Offset)> {
-        let index = self.starts.iter().rposition(|start| start.0 <= epoch)?;
-        Some((
-            self.starts[index].0,
-            self.starts.get(index + 1).map_or(log_end, |next| next.1),
-        ))
+        let index = self.starts.iter().rposition(|(known, _)| *known <= epoch)?;
+        let (found, _) = self.starts[index];
+
+        let next = self.starts.get(index + 1);
+        let end = next.map_or(log_end, |(_, start)| *start);
+        Some((found, end))
     }
 }
 

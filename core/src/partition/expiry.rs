@@ -6,7 +6,7 @@
 //! a retried batch that is older than all batches that the broker still tracks.
 
 use super::Replicas;
-use super::producers::{LastUse, Producers};
+use super::producers::LastUse;
 use super::replica::Replica;
 use crate::ids::TopicPartition;
 use crate::limits::BROKER_PRODUCERS_MAX;
@@ -42,15 +42,16 @@ impl Default for Expiry {
 impl Expiry {
     /// Indexes the replicas that were found on disk.
     pub(super) fn load(&mut self, replicas: &mut BTreeMap<TopicPartition, Replica>) {
-        replicas
-            .iter()
-            .for_each(|(partition, replica)| self.update(*partition, Some(replica)));
+        for (partition, replica) in replicas.iter() {
+            self.update(*partition, Some(replica));
+        }
+
         // The disk does not record which replicas have evicted a producer. Near the limit, any
         // replica with records may have done so.
         if self.total >= self.bound - self.bound / 10 {
-            let used = replicas.values_mut().filter(|replica| replica.log.end > 0);
-            used.map(|replica| &mut replica.log.producers)
-                .for_each(Producers::mark_incomplete);
+            for replica in replicas.values_mut().filter(|replica| replica.log.end > 0) {
+                replica.log.producers.mark_incomplete();
+            }
         }
     }
 
@@ -61,20 +62,21 @@ impl Expiry {
                 self.idlest.remove(&(last_use, partition));
             }
         }
+
         let Some(log) = replica
             .map(|replica| &replica.log)
             .filter(|log| log.producers.count() > 0)
         else {
             return;
         };
-        let (count, idlest) = (
-            log.producers.count(),
-            log.producers.idlest(log.high_watermark),
-        );
+
+        let count = log.producers.count();
+        let idlest = log.producers.idlest(log.high_watermark);
         self.total += count;
         self.counted.insert(partition, (count, idlest));
-        self.idlest
-            .extend(idlest.map(|last_use| (last_use, partition)));
+        if let Some(last_use) = idlest {
+            self.idlest.insert((last_use, partition));
+        }
     }
 }
 
@@ -85,25 +87,17 @@ impl Replicas {
         for partition in self.writes.staged_partitions() {
             self.expiry.update(partition, self.replicas.get(&partition));
         }
-        for _ in 0..self
-            .expiry
-            .total
-            .saturating_sub(self.expiry.bound)
-            .min(EXPIRED_PER_WRITE_MAX)
-        {
+
+        let excess = self.expiry.total.saturating_sub(self.expiry.bound);
+        for _ in 0..excess.min(EXPIRED_PER_WRITE_MAX) {
             let Some((_, partition)) = self.expiry.idlest.first().copied() else {
                 return;
             };
-            if let Some(log) = self
-                .replicas
-                .get_mut(&partition)
-                .map(|replica| &mut replica.log)
-            {
+            if let Some(replica) = self.replicas.get_mut(&partition) {
+                let log = &mut replica.log;
                 let forgotten = log.producers.forget_idlest(log.high_watermark);
-                self.writes
-                    .stage(partition, log)
-                    .forgotten
-                    .extend(forgotten);
+                let write = self.writes.stage(partition, log);
+                write.forgotten.extend(forgotten);
             }
             self.expiry.update(partition, self.replicas.get(&partition));
         }

@@ -10,7 +10,7 @@ use crate::health::assessment::Assessment;
 use crate::ids::{BrokerEpoch, BrokerId, TopicPartition};
 use crate::rules::Weakening;
 use crate::wire::internal::AlterIsr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Replicas {
     /// Updates a led partition whose state has changed. Returns how many publishes it acknowledged
@@ -20,40 +20,46 @@ impl Replicas {
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return 0;
         };
+
         let high_watermark = leading.high_watermark(log, me, self.rules);
-        let moved = high_watermark > log.high_watermark;
+        let has_advanced = high_watermark > log.high_watermark;
         log.high_watermark = high_watermark;
-        let waiting = leading.waiting_all.len();
-        let done = leading.answerable(log);
-        let acknowledged = if leading.isr.len() > 1 {
-            waiting - leading.waiting_all.len()
+
+        let waiting_before = leading.waiting_all.len();
+        for waiting in leading.take_acknowledged(log) {
+            self.out.rest.push(Action::Acked {
+                ticket: waiting.ticket,
+                result: Ok(waiting.appended),
+            });
+        }
+        let has_in_sync_followers = leading.isr.len() > 1;
+        let acknowledged = if has_in_sync_followers {
+            waiting_before - leading.waiting_all.len()
         } else {
             0
         };
-        for (ticket, appended) in done {
-            self.out.rest.push(Action::Acked {
-                ticket,
-                result: Ok(appended),
-            });
-        }
-        let before = leading.tail.bytes();
+
+        let other_tails_bytes = self.tail_bytes - leading.tail.bytes();
         if let Some(held) = leading.held_by_all() {
             leading.tail.forget_below(held);
         }
-        self.tail_bytes = self.tail_bytes - before + leading.tail.bytes();
+        self.tail_bytes = other_tails_bytes + leading.tail.bytes();
+
         // A batch that is not in memory can be read for a follower only once it is synced.
-        let readable = leading
+        let has_records_to_send = leading
             .followers
             .values()
             .any(|progress| progress.next < log.synced_end);
-        if moved {
+        if has_advanced {
             self.moved.insert(partition);
             self.seen.insert(partition);
         }
-        if moved || readable {
+        if has_advanced || has_records_to_send {
             self.wake_followers(partition);
         }
+
         self.tell_confirmed(partition);
+
         // Request ISR changes after the high watermark has advanced. Otherwise a follower could
         // join while it lacks records that can be committed without it, and would hold the high
         // watermark back.
@@ -69,13 +75,12 @@ impl Replicas {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
             return;
         };
-        for id in leading
-            .followers
-            .keys()
-            .filter(|id| leading.awaits_response(**id, heard_since))
-        {
-            self.links.entry(*id).or_default().queue.insert(partition);
-            self.busy.insert(*id);
+
+        for id in leading.followers.keys() {
+            if leading.awaits_response(*id, heard_since) {
+                self.links.entry(*id).or_default().queue.insert(partition);
+                self.busy.insert(*id);
+            }
         }
     }
 
@@ -90,6 +95,7 @@ impl Replicas {
         self.ms(super::LAG_MS) + 6 * self.health.allowance_ms
     }
 
+    /// Adopts the health monitor's conclusions. Impaired brokers may have to leave ISRs.
     pub(super) fn assessed(&mut self, health: Assessment) {
         if health.impaired != self.health.impaired {
             let led = self
@@ -102,62 +108,63 @@ impl Replicas {
     }
 
     /// Requests an ISR change from the controller if the rules call for one. If a request is
-    /// already pending, it is replaced only when it is due to be resent (`again`), or when the
-    /// controller would reject it.
-    fn ask(&mut self, partition: TopicPartition, again: bool) {
-        let (me, steady, lag_ms_max) = (self.config.me, self.steady, self.lag_ms_max());
-        let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
-        let heard_since = self.heard_since();
+    /// already pending, it is replaced only when it is due to be resent, or when the controller
+    /// would reject it.
+    fn ask(&mut self, partition: TopicPartition, is_resend_due: bool) {
         let Some(own_epoch) = self.registered else {
             return;
         };
-        let early = self.rules.without(Weakening::ShrinkBeforeCommit);
+        let me = self.config.me;
+        let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
+        let shrinks_early = self.rules.without(Weakening::ShrinkBeforeCommit);
+        let criteria = Criteria {
+            steady: self.steady,
+            lag_ms_max: self.lag_ms_max(),
+            heard_since: self.heard_since(),
+            impaired: &self.health.impaired,
+        };
+
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        if leading
-            .asked
-            .as_ref()
-            .is_some_and(|asked| !again && !asked.is_unusable)
+        if let Some(pending) = &leading.asked
+            && !is_resend_due
+            && !pending.is_unusable
         {
             return;
         }
-        let criteria = Criteria {
-            steady,
-            lag_ms_max,
-            heard_since,
-            impaired: &self.health.impaired,
+
+        // The controller may still accept an earlier request, so the members that it adds keep
+        // counting for the high watermark.
+        let pending = leading.asked.take();
+        let mut adding = match &pending {
+            Some(pending) => pending.adding.clone(),
+            None => BTreeMap::new(),
         };
-        let open = leading.asked.take();
+
         let wanted = leading.wanted(log, me, criteria, self.rules);
-        let mut adding = open
-            .as_ref()
-            .map(|asked| asked.adding.clone())
-            .unwrap_or_default();
-        let isr = match (
-            wanted.and_then(|wanted| registered_isr(leading, (me, own_epoch), &wanted)),
-            open,
-        ) {
+        let wanted = wanted.and_then(|wanted| registered_isr(leading, me, own_epoch, &wanted));
+        let isr = match (wanted, pending) {
             (Some(isr), _) => isr,
             // No change is needed any more, but the controller may still accept the pending
             // request. Withdraw the request if it would be rejected now. Either way, keep sending
             // until the outcome is known.
-            (None, Some(asked)) if early || !adding.is_empty() => {
-                let present = registered_isr(leading, (me, own_epoch), &leading.isr);
-                present.filter(|_| asked.is_unusable).unwrap_or(asked.isr)
+            (None, Some(pending)) if shrinks_early || !adding.is_empty() => {
+                let committed = registered_isr(leading, me, own_epoch, &leading.isr);
+                let withdrawal = committed.filter(|_| pending.is_unusable);
+                withdrawal.unwrap_or(pending.isr)
             }
             (None, Some(_) | None) => return,
         };
-        adding.extend(
-            isr.iter()
-                .copied()
-                .filter(|(id, _)| !leading.isr.contains(id)),
-        );
-        if early {
+
+        let new_members = isr.iter().filter(|(id, _)| !leading.isr.contains(id));
+        adding.extend(new_members.copied());
+        if shrinks_early {
             leading
                 .isr
                 .retain(|member| isr.iter().any(|(id, _)| id == member));
         }
+
         leading.asked = Some(Asked {
             isr,
             adding,
@@ -172,25 +179,31 @@ impl Replicas {
         let Some(replica) = self.replicas.get(&partition) else {
             return;
         };
-        let (Some(leading), Some(broker_epoch)) = (replica.leading(), self.registered) else {
+        let Some(leading) = replica.leading() else {
             return;
         };
-        let Some(asked) = &leading.asked else { return };
+        let Some(broker_epoch) = self.registered else {
+            return;
+        };
+        let Some(request) = &leading.asked else {
+            return;
+        };
+
         self.out.rest.push(Action::AlterIsr(AlterIsr {
             partition,
             leader: self.config.me,
             broker_epoch,
             leader_epoch: replica.log.leader_epoch,
             part_epoch: leading.part_epoch,
-            isr: asked.isr.clone(),
+            isr: request.isr.clone(),
         }));
     }
 
     /// Resends a pending ISR change request, which may have been lost.
     pub(super) fn ask_due(&mut self, at: Mono, partition: TopicPartition) {
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
-        let asked = leading.and_then(|leading| leading.asked.as_ref());
-        if asked.is_some_and(|asked| asked.again_at == at) {
+        let request = leading.and_then(|leading| leading.asked.as_ref());
+        if request.is_some_and(|request| request.again_at == at) {
             self.ask(partition, true);
             self.touched.insert(partition);
         }
@@ -199,22 +212,19 @@ impl Replicas {
     /// Starts the lag timer of ISR members that are not known to have caught up, and stops it for
     /// all other followers.
     pub(super) fn watch_members(&mut self, partition: TopicPartition) {
-        let steady = self.steady;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
         let Leading { isr, followers, .. } = leading;
+
         for (id, progress) in followers {
-            let behind =
+            let is_behind =
                 isr.contains(id) && progress.matched.is_none_or(|matched| matched < log.end);
-            if !behind {
+            if !is_behind {
                 progress.lag = None;
                 self.behind.remove(&(partition, *id));
             } else if progress.lag.is_none() {
-                progress.lag = Some(Lag {
-                    before: 0,
-                    since: Some(steady),
-                });
+                progress.lag = Some(Lag::running_since(self.steady));
                 self.behind.insert((partition, *id));
             }
         }
@@ -235,12 +245,13 @@ impl Replicas {
             return;
         }
         self.lag_at = None;
-        let judged: BTreeSet<TopicPartition> = self
+
+        let partitions: BTreeSet<TopicPartition> = self
             .behind
             .iter()
             .map(|(partition, _)| *partition)
             .collect();
-        for partition in judged {
+        for partition in partitions {
             self.ask(partition, false);
             self.touched.insert(partition);
         }
@@ -254,12 +265,12 @@ impl Replicas {
             return;
         }
         self.persist_at = None;
+
         for partition in std::mem::take(&mut self.moved) {
-            let replica = self.replicas.get_mut(&partition);
-            let moved = |replica: &&mut Replica| {
-                replica.log.high_watermark > replica.log.high_watermark_written
-            };
-            if let Some(replica) = replica.filter(moved) {
+            if let Some(replica) = self.replicas.get_mut(&partition)
+                && replica.log.high_watermark > replica.log.high_watermark_written
+            {
+                // Every write stores the high watermark, so an empty change is enough.
                 self.writes.stage(partition, &mut replica.log);
             }
         }
@@ -285,9 +296,8 @@ impl Replicas {
         partition: TopicPartition,
     ) -> Option<&crate::control::image::PartitionEntry> {
         let topic = self.image.as_ref()?.topics.get(&partition.topic)?;
-        topic
-            .partitions
-            .get(usize::try_from(partition.partition).ok()?)
+        let index = usize::try_from(partition.partition).ok()?;
+        topic.partitions.get(index)
     }
 }
 
@@ -295,12 +305,13 @@ impl Replicas {
 /// registered.
 fn registered_isr(
     leading: &Leading,
-    own: (BrokerId, BrokerEpoch),
+    me: BrokerId,
+    own_epoch: BrokerEpoch,
     wanted: &[BrokerId],
 ) -> Option<Vec<(BrokerId, BrokerEpoch)>> {
     let epoch_of = |id: &BrokerId| match leading.followers.get(id) {
         Some(progress) => progress.registration.map(|epoch| (*id, epoch)),
-        None => (*id == own.0).then_some(own),
+        None => (*id == me).then_some((me, own_epoch)),
     };
     wanted.iter().map(epoch_of).collect()
 }

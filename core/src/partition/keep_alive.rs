@@ -44,6 +44,7 @@ impl Replicas {
         for (partition, id) in probes {
             self.probe(partition, id);
         }
+
         self.keep_alive.armed = false;
         self.arm_keep_alive();
     }
@@ -64,12 +65,11 @@ impl Replicas {
         let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {
             return;
         };
-        if self
-            .entry(partition)
-            .is_none_or(|entry| entry.leader_epoch >= epoch)
-        {
+        let entry = self.entry(partition);
+        if entry.is_none_or(|entry| entry.leader_epoch >= epoch) {
             return;
         }
+
         let links = self.links.iter();
         let probes: Vec<_> = links
             .flat_map(|(id, link)| link.led.iter().map(|led| (led, *id)))

@@ -30,7 +30,6 @@ pub(super) struct Leading {
     pub(super) tail: Tail,
     /// Publishes that wait for the high watermark, in log order.
     pub(super) waiting_all: VecDeque<Waiting>,
-
     /// Publishes that wait for the leader's own disk, in log order.
     pub(super) waiting_leader: VecDeque<Waiting>,
     /// Queries that wait for a leadership confirmation, in order of arrival.
@@ -162,6 +161,14 @@ pub(super) struct Lag {
 }
 
 impl Lag {
+    /// Returns a timer that starts at zero.
+    pub(super) fn running_since(steady: u64) -> Self {
+        Self {
+            before: 0,
+            since: Some(steady),
+        }
+    }
+
     pub(super) fn total(self, steady: u64) -> u64 {
         self.before + self.since.map_or(0, |since| steady - since)
     }
@@ -179,11 +186,12 @@ impl Lag {
 }
 
 impl Progress {
-    pub(super) fn new(registration: Option<(BrokerEpoch, BrokerState)>, next: Offset) -> Self {
+    pub(super) fn new(registration: Option<Registration>, next: Offset) -> Self {
+        let fenced = registration.is_none_or(Registration::is_fenced);
         Self {
-            registration: registration.map(|found| found.0),
-            fenced: registration.is_none_or(|found| found.1 == BrokerState::Fenced),
-            active: registration.is_some_and(|found| found.1 != BrokerState::Fenced),
+            registration: registration.map(|found| found.broker_epoch),
+            fenced,
+            active: !fenced,
             matched: None,
             log_start: 0,
             proved: 0,
@@ -203,12 +211,14 @@ impl Progress {
         let Load::Ready(batches) = &mut self.load else {
             return false;
         };
+
         while batches
             .front()
             .is_some_and(|batch| batch.end_offset() <= self.next)
         {
             batches.pop_front();
         }
+
         let used_up = batches.is_empty();
         if used_up {
             self.load = Load::No;
@@ -217,23 +227,38 @@ impl Progress {
     }
 
     /// Stops a member's lag timer if the member has reached the log end that the leader had when it
-    /// sent the request (`was_even`). If more records have been appended since, the timer restarts.
-    pub(super) fn judge_lag(&mut self, was_even: bool, is_even: bool, steady: u64) {
-        if self.lag.is_some() && was_even {
-            self.lag = (!is_even).then_some(Lag {
-                before: 0,
-                since: Some(steady),
-            });
+    /// sent the request (`was_caught_up`). If more records have been appended since, the timer
+    /// restarts.
+    pub(super) fn update_lag(&mut self, was_caught_up: bool, is_caught_up: bool, steady: u64) {
+        if self.lag.is_some() && was_caught_up {
+            self.lag = (!is_caught_up).then_some(Lag::running_since(steady));
         }
+    }
+
+    fn lag_ms(&self, steady: u64) -> u64 {
+        self.lag.map_or(0, |lag| lag.total(steady))
     }
 }
 
-/// Returns a broker's epoch and state in the image.
-pub(super) fn registration(image: &Image, id: BrokerId) -> Option<(BrokerEpoch, BrokerState)> {
-    image
-        .brokers
-        .get(&id)
-        .map(|entry| (entry.broker_epoch, entry.state))
+/// A broker's process, as the image shows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Registration {
+    pub(super) broker_epoch: BrokerEpoch,
+    state: BrokerState,
+}
+
+impl Registration {
+    pub(super) fn is_fenced(self) -> bool {
+        self.state == BrokerState::Fenced
+    }
+}
+
+pub(super) fn registration(image: &Image, id: BrokerId) -> Option<Registration> {
+    let entry = image.brokers.get(&id)?;
+    Some(Registration {
+        broker_epoch: entry.broker_epoch,
+        state: entry.state,
+    })
 }
 
 impl Leading {
@@ -250,7 +275,6 @@ impl Leading {
             asked: None,
             tail: Tail::default(),
             waiting_all: VecDeque::new(),
-
             waiting_leader: VecDeque::new(),
             confirming: VecDeque::new(),
         }
@@ -269,39 +293,37 @@ impl Leading {
     /// ISR. The high watermark does not advance while the committed ISR has fewer than `min_isr`
     /// members, because losing `min_isr - 1` volumes must not lose a committed record (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
-        let committed = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
+        let isr_size = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
         let needed = if rules.without(Weakening::CommitBelowMinIsr) {
             1
         } else {
             self.min_isr.max(1)
         };
+
         // The records that this leader inherited become committed in its epoch, so that epoch must
         // be stored on its disk first (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
-        if committed < needed || is_verifying {
+        if isr_size < needed || is_verifying {
             return log.high_watermark;
         }
+
         let adding = match &self.asked {
             Some(asked) if !rules.without(Weakening::PendingNotCounted) => {
                 Some(asked.adding.keys())
             }
             Some(_) | None => None,
         };
+        let maximal_isr = self.isr.iter().chain(adding.into_iter().flatten());
+
+        // The leader's own log counts only as far as it is synced.
         let mut end = log.synced_end.min(log.end);
-        for member in self
-            .isr
-            .iter()
-            .chain(adding.into_iter().flatten())
-            .filter(|member| **member != me)
-        {
-            match self
-                .followers
-                .get(member)
-                .and_then(|progress| progress.matched)
-            {
-                Some(matched) => end = end.min(matched),
-                None => return log.high_watermark,
-            }
+        for member in maximal_isr.filter(|member| **member != me) {
+            let progress = self.followers.get(member);
+            let Some(matched) = progress.and_then(|progress| progress.matched) else {
+                // Nothing is known about this member's log yet.
+                return log.high_watermark;
+            };
+            end = end.min(matched);
         }
         end.max(log.high_watermark)
     }
@@ -319,23 +341,20 @@ impl Leading {
     }
 
     /// Removes and returns the publishes that can be acknowledged now.
-    pub(super) fn answerable(&mut self, log: &Log) -> Vec<(Ticket, Appended)> {
-        let mut done = Vec::new();
-        for (queue, end) in [
+    pub(super) fn take_acknowledged(&mut self, log: &Log) -> Vec<Waiting> {
+        let queues = [
             (&mut self.waiting_all, log.high_watermark),
             (&mut self.waiting_leader, log.synced_end),
-        ] {
-            while let Some(waiting) = queue.pop_front_if(|waiting| waiting.end <= end) {
-                done.push((
-                    waiting.ticket,
-                    Appended {
-                        isr: self.isr.clone(),
-                        ..waiting.appended
-                    },
-                ));
+        ];
+
+        let mut acknowledged = Vec::new();
+        for (queue, durable_end) in queues {
+            while let Some(mut waiting) = queue.pop_front_if(|waiting| waiting.end <= durable_end) {
+                waiting.appended.isr = self.isr.clone();
+                acknowledged.push(waiting);
             }
         }
-        done
+        acknowledged
     }
 
     /// Queues a publish for acknowledgement. A publish that needs no wait is returned, to be
@@ -346,6 +365,7 @@ impl Leading {
             Acks::Leader => &mut self.waiting_leader,
             Acks::None => return Some(waiting),
         };
+
         // This almost always inserts at the back. Only a duplicate can be earlier in the log than
         // other waiting publishes.
         let later = queue
@@ -365,30 +385,35 @@ impl Leading {
         let Some(progress) = self.followers.get(&id) else {
             return false;
         };
-        let floor = if rules.without(Weakening::JoinAtHighWatermark) {
+
+        let required_end = if rules.without(Weakening::JoinAtHighWatermark) {
             log.high_watermark
         } else {
             log.high_watermark.max(self.epoch_start)
         };
-        let heard = progress.matched_at.is_some_and(|at| at >= heard_since);
+        let has_records = progress
+            .matched
+            .is_some_and(|matched| matched >= required_end);
+        let has_responded = progress.matched_at.is_some_and(|at| at >= heard_since);
         // A follower that has not trimmed its log would serve deleted records again if it became
         // the leader.
-        let trimmed = progress.log_start >= log.start;
-        heard
-            && trimmed
-            && progress.active
-            && progress.matched.is_some_and(|matched| matched >= floor)
+        let has_trimmed = progress.log_start >= log.start;
+
+        progress.active && has_records && has_responded && has_trimmed
     }
 
     /// Returns whether a follower must respond to an item even if nothing has changed. That is
     /// needed to confirm leadership, or to show that the follower is still alive before it joins
     /// the ISR.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
-        let unheard = |progress: &Progress| {
+        if self.needs_proof(id) {
+            return true;
+        }
+
+        let is_overdue = |progress: &Progress| {
             progress.active && progress.matched_at.is_some_and(|at| at < heard_since)
         };
-        self.needs_proof(id)
-            || (!self.isr.contains(&id) && self.followers.get(&id).is_some_and(unheard))
+        !self.isr.contains(&id) && self.followers.get(&id).is_some_and(is_overdue)
     }
 
     /// Returns whether a follower's catch-up may be throttled, which is the case if no publisher
@@ -414,12 +439,14 @@ impl Leading {
             heard_since,
             impaired,
         } = criteria;
+
         let joining = self
             .followers
             .keys()
             .filter(|id| !self.isr.contains(id) && self.may_join(**id, log, heard_since, rules));
         let mut wanted: Vec<BrokerId> = self.isr.iter().chain(joining).copied().collect();
-        let joins = wanted.len() > self.isr.len();
+        let has_joiners = wanted.len() > self.isr.len();
+
         let floor = if rules.without(Weakening::NoIsrFloor) {
             1
         } else {
@@ -427,10 +454,9 @@ impl Leading {
         };
 
         let keeps_up = |id: &&BrokerId| {
-            let lag_ms = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
             self.followers
                 .get(id)
-                .is_none_or(|progress| !progress.fenced && lag_ms(progress) < lag_ms_max / 2)
+                .is_none_or(|progress| !progress.fenced && progress.lag_ms(steady) < lag_ms_max / 2)
         };
         let commits_without = |members: &[BrokerId], id: BrokerId| {
             let rest = members
@@ -440,6 +466,7 @@ impl Leading {
                 .count();
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
+
         // Keep a lagging member if the remaining members could not commit without it either. In
         // that case the fault may lie with this leader, and every follower is a possible successor.
         let mut lagging = self.lagging(steady, lag_ms_max);
@@ -452,23 +479,23 @@ impl Leading {
         let fenced = self
             .followers
             .iter()
-            .filter(|(_, progress)| joins && progress.fenced)
+            .filter(|(_, progress)| has_joiners && progress.fenced)
             .map(|(id, _)| *id);
         for leaving in lagging.iter().copied().chain(fenced) {
-            let enough = u32::try_from(wanted.len()).unwrap_or(u32::MAX) > floor;
-            if enough && leaving != me {
+            let is_above_floor = u32::try_from(wanted.len()).unwrap_or(u32::MAX) > floor;
+            if is_above_floor && leaving != me {
                 wanted.retain(|member| *member != leaving);
             }
         }
 
-        for id in impaired
-            .iter()
-            .filter(|id| **id != me && !rules.without(Weakening::ImpairedStaysInIsr))
-        {
-            if commits_without(&wanted, *id) {
-                wanted.retain(|member| member != id);
+        if !rules.without(Weakening::ImpairedStaysInIsr) {
+            for id in impaired {
+                if *id != me && commits_without(&wanted, *id) {
+                    wanted.retain(|member| member != id);
+                }
             }
         }
+
         (wanted != self.isr).then_some(wanted)
     }
 
@@ -496,43 +523,47 @@ impl Leading {
             self.isr.clone_from(&entry.isr);
             self.asked = None;
         }
-        let usable = |(id, epoch): &(BrokerId, BrokerEpoch)| {
-            registration(image, *id)
-                .is_some_and(|found| found.0 == *epoch && found.1 != BrokerState::Fenced)
+
+        let is_same_process = |id: BrokerId, epoch: BrokerEpoch| {
+            registration(image, id).is_some_and(|found| found.broker_epoch == epoch)
         };
-        if let Some(asked) = &mut self.asked {
-            asked.adding.retain(|id, epoch| {
-                registration(image, *id).is_some_and(|found| found.0 == *epoch)
-            });
-            asked.is_unusable = !asked.isr.iter().all(usable);
+        let is_alive =
+            |id: BrokerId| registration(image, id).is_some_and(|found| !found.is_fenced());
+
+        if let Some(request) = &mut self.asked {
+            request
+                .adding
+                .retain(|id, epoch| is_same_process(*id, *epoch));
+
+            let is_usable =
+                |&(id, epoch): &(BrokerId, BrokerEpoch)| is_same_process(id, epoch) && is_alive(id);
+            request.is_unusable = !request.isr.iter().all(is_usable);
         }
-        let alive = |id: &&BrokerId| {
-            registration(image, **id).is_some_and(|found| found.1 != BrokerState::Fenced)
-        };
-        self.alive = u32::try_from(self.isr.iter().filter(alive).count()).unwrap_or(u32::MAX);
+
+        let alive = self.isr.iter().filter(|id| is_alive(**id)).count();
+        self.alive = u32::try_from(alive).unwrap_or(u32::MAX);
     }
 
-    /// Returns the members that have lagged for at least `lag_max` milliseconds, the worst first.
-    fn lagging(&self, steady: u64, lag_max: u64) -> Vec<BrokerId> {
-        let total = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
-        let mut late: Vec<(u64, BrokerId)> = self
+    /// Returns the members that have lagged for at least `lag_ms_max`, the worst first.
+    fn lagging(&self, steady: u64, lag_ms_max: u64) -> Vec<BrokerId> {
+        let mut lags: Vec<(u64, BrokerId)> = self
             .followers
             .iter()
-            .map(|(id, progress)| (total(progress), *id))
+            .map(|(id, progress)| (progress.lag_ms(steady), *id))
             .collect();
-        late.retain(|(total, id)| *total >= lag_max && self.isr.contains(id));
-        late.sort_unstable_by(|one, other| other.cmp(one));
-        late.into_iter().map(|(_, id)| id).collect()
+        lags.retain(|(lag_ms, id)| *lag_ms >= lag_ms_max && self.isr.contains(id));
+
+        lags.sort_unstable_by(|one, other| other.cmp(one));
+        lags.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Returns the offset below which every follower is known to hold the log.
     pub(super) fn held_by_all(&self) -> Option<Offset> {
-        self.followers
-            .values()
-            .map(|progress| progress.matched)
-            .try_fold(Offset::MAX, |least, matched| {
-                matched.map(|matched| least.min(matched))
-            })
+        let mut least = Offset::MAX;
+        for progress in self.followers.values() {
+            least = least.min(progress.matched?);
+        }
+        Some(least)
     }
 }
 

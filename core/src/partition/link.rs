@@ -3,13 +3,12 @@
 
 use super::leader::{self, Bounds, Lag, Load, Progress};
 use super::log::Log;
-use super::replica::Replica;
+use super::replica::{Duty, Replica};
 use super::throttle::Throttle;
 use super::timers::Timer;
 use super::turns::Turns;
 use super::{Action, Replicas};
 use crate::Mono;
-use crate::control::image::BrokerState;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
 use crate::record::Batch;
@@ -72,13 +71,20 @@ struct Sent {
     bounds: Bounds,
 }
 
+/// A partition whose turn it is on a link.
+struct Turn {
+    partition: TopicPartition,
+    /// Whether it may start a disk read.
+    may_load: bool,
+}
+
 /// What a partition has to send over a link.
 enum Next {
     Nothing,
     /// Only a new high watermark, which can wait.
     Later,
     /// The partition's data does not fit in this request.
-    NoRoom,
+    NoSpace,
     Item(ReplicateItem),
     /// Batches must be read from disk first.
     Load(Offset),
@@ -108,15 +114,16 @@ impl Pushes {
 
     /// Queues the deferred partitions, and returns whether there were any.
     fn queue_deferred(&mut self) -> bool {
-        let any = !self.deferred.is_empty();
-        std::mem::take(&mut self.deferred)
-            .into_iter()
-            .for_each(|partition| self.queue.insert(partition));
-        any
+        let had_deferred = !self.deferred.is_empty();
+        for partition in std::mem::take(&mut self.deferred) {
+            self.queue.insert(partition);
+        }
+        had_deferred
     }
 
-    /// Removes the next partition to serve, and returns it with whether it may start a disk read.
-    fn pop(&mut self, now: Mono) -> Option<(TopicPartition, bool)> {
+    /// Removes and returns the next partition to serve. Partitions that wait for a disk read go
+    /// first if one can start.
+    fn pop(&mut self, now: Mono) -> Option<Turn> {
         let mut loading = None;
         if self.loads.len() < LOADS_MAX {
             loading = self.wait_urgent.advance();
@@ -125,15 +132,16 @@ impl Pushes {
             }
         }
         let partition = loading.or_else(|| self.queue.advance())?;
-        for turns in [
-            &mut self.queue,
-            &mut self.wait_urgent,
-            &mut self.wait_throttled,
-        ] {
-            turns.remove(partition);
-        }
+
+        self.queue.remove(partition);
+        self.wait_urgent.remove(partition);
+        self.wait_throttled.remove(partition);
         self.deferred.remove(&partition);
-        Some((partition, loading.is_some()))
+
+        Some(Turn {
+            partition,
+            may_load: loading.is_some(),
+        })
     }
 }
 
@@ -168,13 +176,16 @@ impl Replicas {
         }
     }
 
+    /// Sends the deferred high watermarks, unless an imminent commit will carry them.
     pub(super) fn wake_deferred(&mut self) {
-        if !self.rounds.is_imminent() {
-            self.busy.extend(
-                self.links
-                    .iter_mut()
-                    .filter_map(|(id, link)| link.queue_deferred().then_some(*id)),
-            );
+        if self.rounds.is_imminent() {
+            return;
+        }
+
+        for (id, link) in &mut self.links {
+            if link.queue_deferred() {
+                self.busy.insert(*id);
+            }
         }
     }
 
@@ -188,11 +199,13 @@ impl Replicas {
             return;
         };
         leading.followers.insert(id, progress);
+
         let link = self.links.entry(id).or_default();
         if link.led.is_empty() {
             link.failing_since = None;
         }
         link.led.insert(partition);
+
         self.wake(partition, id);
         self.arm_keep_alive();
     }
@@ -222,58 +235,68 @@ impl Replicas {
 
     /// Sends pending items to a broker, unless a request to it is already in flight.
     pub(super) fn pump(&mut self, id: BrokerId) {
-        let now = self.now;
-        let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
+        let Some(from_epoch) = self.registered else {
             return;
         };
-        let Some((to_epoch, state)) = leader::registration(image, id) else {
+        let Some(image) = &self.image else {
             return;
         };
+        let Some(follower) = leader::registration(image, id) else {
+            return;
+        };
+
+        // Take the link out of the map, because building the items needs the rest of `self`.
         let Some(mut link) = self.links.remove(&id) else {
             return;
         };
-        if link.outstanding.is_none() && link.ready_at <= now {
+        if link.outstanding.is_none() && link.ready_at <= self.now {
             // Send only one item to a broker that is down. That is enough to detect when it is
             // back, however many partitions have data for it.
-            let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
-            let items = self.gather_items(id, &mut link, if is_down { 1 } else { usize::MAX });
+            let is_down = follower.is_fenced() && link.backoff_ms > 0;
+            let items_max = if is_down { 1 } else { usize::MAX };
+
+            let items = self.gather_items(id, &mut link, items_max);
             if !items.is_empty() {
-                let sent = items.iter().filter_map(|item| self.sent(item)).collect();
-                let with_batches = items.iter().filter(|item| !item.batches.is_empty());
-                let carried = with_batches.map(|item| item.partition).collect();
-                self.pushed += 1;
-                let catch_up_bytes = self.catch_up_bytes(id, &link, &items);
-                link.outstanding = Some(Outstanding {
-                    number: self.pushed,
-                    to_epoch,
-                    items: sent,
-                    carried,
-                    catch_up_bytes,
-                });
-                let from_epoch = self.registered.unwrap_or(BrokerEpoch(0));
                 let request = ReplicateRequest {
                     from_epoch,
-                    to_epoch,
+                    to_epoch: follower.broker_epoch,
                     items,
                 };
-                self.out.pushes.push(Action::Push { to: id, request });
+                self.send_request(id, &mut link, request);
             }
         }
         self.links.insert(id, link);
     }
 
+    /// Sends a request, and keeps what is needed to interpret its response.
+    fn send_request(&mut self, id: BrokerId, link: &mut Pushes, request: ReplicateRequest) {
+        let items = &request.items;
+        let with_batches = items.iter().filter(|item| !item.batches.is_empty());
+
+        self.pushed += 1;
+        link.outstanding = Some(Outstanding {
+            number: self.pushed,
+            to_epoch: request.to_epoch,
+            items: items.iter().filter_map(|item| self.sent(item)).collect(),
+            carried: with_batches.map(|item| item.partition).collect(),
+            catch_up_bytes: self.catch_up_bytes(id, link, items),
+        });
+
+        self.out.pushes.push(Action::Push { to: id, request });
+    }
+
+    /// Returns the bytes of these items that were read from disk for throttled partitions.
     fn catch_up_bytes(&self, id: BrokerId, link: &Pushes, items: &[ReplicateItem]) -> usize {
-        let throttled = |item: &&ReplicateItem| {
-            let leading = self
-                .replicas
-                .get(&item.partition)
-                .and_then(Replica::leading);
+        let is_throttled = |item: &&ReplicateItem| {
+            let replica = self.replicas.get(&item.partition);
+            let leading = replica.and_then(Replica::leading);
             leading.is_some_and(|leading| leading.is_throttled(id))
         };
+
         let loaded = items
             .iter()
             .filter(|item| link.loads.contains_key(&item.partition));
-        loaded.filter(throttled).map(batch_bytes).sum()
+        loaded.filter(is_throttled).map(batch_bytes).sum()
     }
 
     fn sent(&self, item: &ReplicateItem) -> Option<Sent> {
@@ -291,6 +314,7 @@ impl Replicas {
         })
     }
 
+    /// Builds the items of one request, serving the link's partitions in turn.
     fn gather_items(
         &mut self,
         id: BrokerId,
@@ -298,22 +322,28 @@ impl Replicas {
         items_max: usize,
     ) -> Vec<ReplicateItem> {
         let mut items = Vec::new();
-        let mut room = REPLICATE_BYTES_MAX;
+        let mut space = REPLICATE_BYTES_MAX;
+
         while items.len() < items_max
-            && let Some((partition, may_load)) = link.pop(self.now)
+            && let Some(Turn {
+                partition,
+                may_load,
+            }) = link.pop(self.now)
         {
-            match self.next_item(partition, id, room, items.is_empty()) {
+            match self.next_item(partition, id, space, items.is_empty()) {
                 Next::Nothing => {}
                 Next::Later => {
                     link.deferred.insert(partition);
                 }
-                Next::NoRoom => {
+                Next::NoSpace => {
+                    // It goes first in the next request, where it may exceed the size limit.
                     link.queue.insert_first(partition);
                     break;
                 }
                 Next::Item(item) => {
-                    room = room.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
+                    space = space.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
                     items.push(item);
+                    // A request is sent anyway, so it can carry the deferred high watermarks.
                     link.queue_deferred();
                 }
                 Next::Load(from) => self.load(partition, id, link, from, may_load),
@@ -322,109 +352,128 @@ impl Replicas {
         items
     }
 
-    /// Builds a partition's next item for a follower. `room` is the space left in the request,
-    /// which only the first item may exceed.
+    /// Builds a partition's next item for a follower. `space` is the number of bytes left in the
+    /// request, which only the first item may exceed.
     fn next_item(
         &mut self,
         partition: TopicPartition,
         id: BrokerId,
-        room: usize,
-        first: bool,
+        space: usize,
+        is_first: bool,
     ) -> Next {
-        let (now, steady, heard_since) = (self.now, self.steady, self.heard_since());
-        let defers = first && self.rounds.is_imminent();
+        let heard_since = self.heard_since();
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return Next::Nothing;
         };
-        let due = leading.awaits_response(id, heard_since);
+        let needs_response = leading.awaits_response(id, heard_since);
         let Some(progress) = leading.followers.get_mut(&id) else {
             return Next::Nothing;
         };
+
         if progress.load == Load::No {
             // Records before the log start are deleted. A follower that lacks them restarts its log
             // at the leader's log start.
             progress.next = progress.next.max(log.start);
         }
-        if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
+        if progress.hold_until > self.now || matches!(progress.load, Load::Asked(_)) {
             return Next::Nothing;
         }
+
+        // A follower that has all records and the log start needs at most the high watermark.
         let is_behind =
             progress.next < log.end || progress.matched.is_none_or(|matched| matched < log.end);
-        match progress
-            .bounds
-            .filter(|bounds| !is_behind && !due && bounds.log_start == log.start)
+        if !is_behind
+            && !needs_response
+            && let Some(known) = progress.bounds
+            && known.log_start == log.start
         {
-            Some(bounds) if bounds.high_watermark == log.high_watermark => return Next::Nothing,
-            Some(_) if defers => return Next::Later,
-            Some(_) | None => {}
+            if known.high_watermark == log.high_watermark {
+                return Next::Nothing;
+            }
+            // A request for that alone would occupy the link just when the next records arrive.
+            if is_first && self.rounds.is_imminent() {
+                return Next::Later;
+            }
         }
-        if !first && room < REPLICATE_ITEM_BYTES {
-            return Next::NoRoom;
+
+        if !is_first && space < REPLICATE_ITEM_BYTES {
+            return Next::NoSpace;
         }
-        let limit = if first {
+        let limit = if is_first {
             None
         } else {
-            Some(room - REPLICATE_ITEM_BYTES)
+            Some(space - REPLICATE_ITEM_BYTES)
         };
-        let attach = |batch: &Batch| self.receipts.attach(now, partition, batch);
+
+        let attach = |batch: &Batch| self.receipts.attach(self.now, partition, batch);
         let batches = match &progress.load {
-            Load::Ready(loaded) => take(loaded.iter().map(attach), limit),
+            Load::Ready(loaded) => take_batches(loaded.iter().map(attach), limit),
             Load::No | Load::Asked(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Asked(_) => match leading.tail.from(progress.next) {
-                Some(found) => take(found.map(attach), limit),
+                Some(in_memory) => take_batches(in_memory.map(attach), limit),
                 // First send items without batches, to find the offset up to which the follower's
                 // log matches. Reading from disk is only worthwhile after that.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
+                // The batch is neither in memory nor synced yet. The leader causes this delay, so
+                // it does not count as the follower's lag.
                 None => {
                     if let Some(lag) = &mut progress.lag {
-                        lag.pause(steady);
+                        lag.pause(self.steady);
                     }
                     return Next::Nothing;
                 }
             },
         };
-        if batches.is_empty()
-            && limit.is_some()
-            && progress.matched.is_some()
-            && progress.next < log.end
-        {
-            return Next::NoRoom;
+
+        let has_batches_to_send = progress.matched.is_some() && progress.next < log.end;
+        if has_batches_to_send && batches.is_empty() && !is_first {
+            return Next::NoSpace;
         }
+
         if let Some(lag) = &mut progress.lag {
-            lag.run(steady);
+            lag.run(self.steady);
         }
-        progress.next = batches.first().map_or(progress.next, Batch::base_offset);
+        // An item starts at a batch boundary, even if the follower has a part of that batch.
+        if let Some(first) = batches.first() {
+            progress.next = first.base_offset();
+        }
         Next::Item(item(partition, log, progress.next, batches))
     }
 
     /// Handles the outcome of a replication request.
     pub(super) fn replied(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
-        let bound = !self.rules.without(Weakening::NoBrokerEpoch);
+        let checks_broker_epoch = !self.rules.without(Weakening::NoBrokerEpoch);
         let Some(link) = self.links.get_mut(&from) else {
             return;
         };
         let Some(outstanding) = link.outstanding.take() else {
             return;
         };
-        let fits = |reply: &ReplicateReply| {
-            (reply.broker_epoch == outstanding.to_epoch || !bound)
+        self.busy.insert(from);
+
+        // A response from another process than the addressed one counts as no response.
+        let matches_request = |reply: &ReplicateReply| {
+            let is_same_process = reply.broker_epoch == outstanding.to_epoch;
+            (is_same_process || !checks_broker_epoch)
                 && reply.outcomes.len() == outstanding.items.len()
         };
-        self.busy.insert(from);
-        let Some(reply) = reply.filter(fits) else {
-            self.unanswered(from, &outstanding.items);
+        let Some(reply) = reply.filter(matches_request) else {
+            self.back_off(from, &outstanding.items);
             return;
         };
         link.backoff_ms = 0;
         link.failing_since = None;
-        if outstanding.catch_up_bytes > 0
-            && let Some(at) =
+
+        let catch_up_bytes = outstanding.catch_up_bytes;
+        if catch_up_bytes > 0
+            && let Some(pause_end) =
                 link.throttle
-                    .charge(outstanding.catch_up_bytes, self.now, self.published_at)
+                    .charge(catch_up_bytes, self.now, self.published_at)
         {
-            self.timers.set(at, Timer::Link(from));
+            self.timers.set(pause_end, Timer::Link(from));
         }
+
         for (sent, outcome) in outstanding.items.iter().zip(reply.outcomes) {
             self.learn_outcome(from, &outstanding, *sent, outcome);
         }
@@ -432,45 +481,43 @@ impl Replicas {
 
     /// Backs off from a broker that did not respond. The items are sent again, whether or not they
     /// arrived.
-    fn unanswered(&mut self, id: BrokerId, items: &[Sent]) {
-        let (now, least, most) = (
-            self.now,
-            self.ms(super::BACKOFF_MS),
-            self.ms(super::BACKOFF_MS_MAX),
-        );
+    fn back_off(&mut self, id: BrokerId, items: &[Sent]) {
+        let backoff_ms_min = self.ms(super::BACKOFF_MS);
+        let backoff_ms_max = self.ms(super::BACKOFF_MS_MAX);
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
-        link.backoff_ms = (link.backoff_ms * 2).clamp(least, most);
-        link.ready_at = now + link.backoff_ms;
+
+        link.backoff_ms = (link.backoff_ms * 2).clamp(backoff_ms_min, backoff_ms_max);
+        link.ready_at = self.now + link.backoff_ms;
         link.failing_since.get_or_insert(self.steady);
         self.timers.set(link.ready_at, Timer::Link(id));
+
         for sent in items {
             link.queue.insert(sent.partition);
-            let led = self
-                .replicas
-                .get_mut(&sent.partition)
-                .and_then(Replica::led);
-            let Some((_, leading)) = led else { continue };
+
+            let replica = self.replicas.get_mut(&sent.partition);
+            let Some((_, leading)) = replica.and_then(Replica::led) else {
+                continue;
+            };
             let Some(progress) = leading.followers.get_mut(&id) else {
                 continue;
             };
             progress.bounds = None;
+
             // An unresponsive member blocks leadership confirmation even if it lacks no records, so
             // it counts as lagging.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
-                progress.lag.get_or_insert(Lag {
-                    before: 0,
-                    since: Some(self.steady),
-                });
+                progress.lag.get_or_insert(Lag::running_since(self.steady));
                 self.behind.insert((sent.partition, id));
             }
         }
         self.arm_lag();
     }
 
+    /// Updates a follower's progress from its response to one item.
     fn learn_outcome(
         &mut self,
         id: BrokerId,
@@ -478,10 +525,8 @@ impl Replicas {
         sent: Sent,
         outcome: ReplicateOutcome,
     ) {
-        let bound = !self.rules.without(Weakening::NoBrokerEpoch);
-        let own_end = self.rules.without(Weakening::AckOwnLogEnd);
         let partition = sent.partition;
-        let (now, steady, retry) = (self.now, self.steady, self.ms(super::RETRY_MS));
+        let retry_at = self.now + self.ms(super::RETRY_MS);
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
@@ -491,39 +536,55 @@ impl Replicas {
         let Some(progress) = leading.followers.get_mut(&id) else {
             return;
         };
+
         // A response from an earlier process of the follower implies nothing about the log of its
         // current process (KIP-903).
-        if bound && progress.registration != Some(request.to_epoch) {
+        let is_same_process = progress.registration == Some(request.to_epoch);
+        if !is_same_process && !self.rules.without(Weakening::NoBrokerEpoch) {
             return;
         }
+
         match outcome {
             ReplicateOutcome::Matched { match_end } => {
-                let match_end = match_end.min(if own_end { log.end } else { sent.end });
+                // The item has verified the follower's log only up to the item's own end.
+                let verified_end = if self.rules.without(Weakening::AckOwnLogEnd) {
+                    log.end
+                } else {
+                    sent.end
+                };
+                let match_end = match_end.min(verified_end);
+
                 progress.matched = progress.matched.max(Some(match_end));
                 // A follower deletes only records that it knows to be committed.
                 progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
-                progress.matched_at = Some(now);
+                progress.matched_at = Some(self.now);
                 progress.proved = request.number;
                 progress.bounds = Some(sent.bounds);
-                progress.judge_lag(match_end >= sent.log_end, match_end >= log.end, steady);
-                let used_up = progress.drop_loaded();
+
+                let was_caught_up = match_end >= sent.log_end;
+                let is_caught_up = match_end >= log.end;
+                progress.update_lag(was_caught_up, is_caught_up, self.steady);
+
+                let is_load_used_up = progress.drop_loaded();
                 if progress.lag.is_none() {
                     self.behind.remove(&(partition, id));
                 }
-                if used_up {
+                if is_load_used_up {
                     self.release_load(partition, id, &Load::Ready(VecDeque::new()));
                 }
+
+                // The high watermark may advance when the partition is settled.
                 self.seen.insert(partition);
                 self.touched.insert(partition);
                 self.wake(partition, id);
             }
             ReplicateOutcome::Diverged { epoch, end_offset } => {
                 let next = leader::agreement(log, epoch, end_offset);
-                if next < log.high_watermark
-                    && leading.isr.contains(&id)
-                    && !progress.has_lost_records
-                {
+
+                // An in-sync follower had synced all records below the high watermark.
+                let has_lost_records = next < log.high_watermark && leading.isr.contains(&id);
+                if has_lost_records && !progress.has_lost_records {
                     progress.has_lost_records = true;
                     self.out.rest.push(Action::RecordsLost {
                         broker: id,
@@ -531,47 +592,59 @@ impl Replicas {
                         offsets: next..log.high_watermark,
                     });
                 }
-                let hold = if next < sent.from { 0 } else { now + retry };
-                self.start_over(partition, id, next, hold);
+
+                // Continue at once only if the search has moved back. Otherwise the same exchange
+                // could repeat without a pause.
+                let hold_until = if next < sent.from { 0 } else { retry_at };
+                self.start_over(partition, id, next, hold_until);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
                 // Step down, but do not adopt the newer epoch. The next image may make this broker
                 // the leader in that epoch, and a replica starts leading only in an epoch above
                 // those it has adopted.
-                self.set_part(partition, super::replica::Duty::Follower, None);
+                self.set_part(partition, Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
             ReplicateOutcome::Fenced { .. }
             | ReplicateOutcome::Unknown
             | ReplicateOutcome::Full => {
-                let (next, hold) = (progress.next, now + retry);
-                progress.hold_until = hold;
+                // The follower cannot accept the item now. Retry later, from what it has matched.
+                progress.hold_until = retry_at;
+                progress.next = progress.matched.unwrap_or(progress.next);
+
                 let load = std::mem::take(&mut progress.load);
-                progress.next = progress.matched.unwrap_or(next);
                 self.release_load(partition, id, &load);
-                self.timers.set(hold, Timer::Retry(id, partition));
+                self.timers.set(retry_at, Timer::Retry(id, partition));
             }
         }
     }
 
     /// Restarts the search for the matching offset at `next`, and discards the follower's earlier
     /// progress.
-    fn start_over(&mut self, partition: TopicPartition, id: BrokerId, next: Offset, hold: Mono) {
+    fn start_over(
+        &mut self,
+        partition: TopicPartition,
+        id: BrokerId,
+        next: Offset,
+        hold_until: Mono,
+    ) {
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
         let Some(progress) = leading.followers.get_mut(&id) else {
             return;
         };
+
         progress.matched = None;
         progress.next = next;
         progress.bounds = None;
-        progress.hold_until = hold;
+        progress.hold_until = hold_until;
         let load = std::mem::take(&mut progress.load);
         self.release_load(partition, id, &load);
         self.seen.insert(partition);
-        if hold > self.now {
-            self.timers.set(hold, Timer::Retry(id, partition));
+
+        if hold_until > self.now {
+            self.timers.set(hold_until, Timer::Retry(id, partition));
         }
         self.wake(partition, id);
     }
@@ -579,13 +652,15 @@ impl Replicas {
 
 /// Takes batches up to `limit` bytes. Without a limit, takes as many as fit in a request, and
 /// always at least one.
-fn take(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
-    let most = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
+fn take_batches(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
+    let bytes_max = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
+
     let mut taken = Vec::new();
     let mut bytes = 0;
     for batch in batches {
         bytes += batch.link_length();
-        if bytes > most && !(taken.is_empty() && limit.is_none()) {
+        let may_exceed = taken.is_empty() && limit.is_none();
+        if bytes > bytes_max && !may_exceed {
             break;
         }
         taken.push(batch);

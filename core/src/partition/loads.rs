@@ -22,7 +22,6 @@ impl Replicas {
         from: Offset,
         has_turn: bool,
     ) {
-        let steady = self.steady;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
@@ -34,8 +33,10 @@ impl Replicas {
         let Some(progress) = leading.followers.get_mut(&id) else {
             return;
         };
+
+        // The follower now waits for the leader's disk, which does not count as its lag.
         if let Some(lag) = &mut progress.lag {
-            lag.pause(steady);
+            lag.pause(self.steady);
         }
         if link.loads.contains_key(&partition) {
             // An abandoned read is still in progress. Its completion wakes the partition.
@@ -45,6 +46,7 @@ impl Replicas {
             waiting.insert(partition);
             return;
         }
+
         if link.loads.is_empty() {
             link.throttle.begin(self.now);
         }
@@ -62,7 +64,9 @@ impl Replicas {
     /// Otherwise a second read of the partition could start, and the two results could not be
     /// distinguished.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
-        if let (Load::Ready(_), Some(link)) = (load, self.links.get_mut(&id)) {
+        if matches!(load, Load::Ready(_))
+            && let Some(link) = self.links.get_mut(&id)
+        {
             link.loads.remove(&partition);
             self.busy.insert(id);
         }
@@ -78,13 +82,14 @@ impl Replicas {
     ) {
         // Compaction may have extended a gap batch so that it starts below the follower's log end.
         // Cut off that part.
-        if let Some(first) = batches
-            .first_mut()
-            .filter(|first| first.is_gap() && first.base_offset() < from)
+        if let Some(first) = batches.first_mut()
+            && first.is_gap()
+            && first.base_offset() < from
         {
             *first = first.gap_from(from);
         }
-        let (now, retry) = (self.now, self.ms(super::RETRY_MS));
+
+        let retry_at = self.now + self.ms(super::RETRY_MS);
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
@@ -92,41 +97,49 @@ impl Replicas {
             return;
         };
         self.busy.insert(id);
+
+        // The result is obsolete if the leader epoch or the follower's progress has changed.
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
-        let progress = led.and_then(|(log, leading)| {
+        let requester = led.and_then(|(log, leading)| {
             let progress = leading.followers.get_mut(&id)?;
-            (log.leader_epoch == epoch && progress.load == Load::Asked(from))
-                .then_some((log, progress))
+            let is_awaited = log.leader_epoch == epoch && progress.load == Load::Asked(from);
+            is_awaited.then_some((log, progress))
         });
-        let Some((log, progress)) = progress else {
+        let Some((log, progress)) = requester else {
             link.loads.remove(&partition);
             link.queue.insert(partition);
             return;
         };
-        if fits(log, from, &batches) {
+
+        if matches_log(log, from, &batches) {
             progress.load = Load::Ready(batches.into());
             link.queue.insert(partition);
         } else {
             progress.load = Load::No;
-            progress.hold_until = now + retry;
+            progress.hold_until = retry_at;
             link.loads.remove(&partition);
-            self.timers
-                .set(progress.hold_until, Timer::Retry(id, partition));
+            self.timers.set(retry_at, Timer::Retry(id, partition));
         }
     }
 }
 
 /// Returns whether batches that were read from disk still match the log, starting with the batch
 /// that contains `from`.
-fn fits(log: &Log, from: Offset, batches: &[Batch]) -> bool {
+fn matches_log(log: &Log, from: Offset, batches: &[Batch]) -> bool {
     let Some(first) = batches.first() else {
         return false;
     };
+
     let mut end = first.base_offset();
-    let contiguous = batches.iter().all(|batch| {
-        let follows = batch.base_offset() == end && batch.end_offset() <= log.end;
+    for batch in batches {
+        if batch.base_offset() != end || batch.end_offset() > log.end {
+            return false;
+        }
         end = batch.end_offset();
-        follows && log.epochs.epoch_at(end - 1) == Some(batch.leader_epoch())
-    });
-    contiguous && first.base_offset() <= from && from < first.end_offset()
+        if log.epochs.epoch_at(end - 1) != Some(batch.leader_epoch()) {
+            return false;
+        }
+    }
+
+    (first.base_offset()..first.end_offset()).contains(&from)
 }

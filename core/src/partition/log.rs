@@ -28,8 +28,16 @@ pub(super) struct Log {
     pub(super) verified: Verified,
     /// The write that stores `verified`, until it is synced.
     pub(super) verifying: Option<WriteId>,
-    /// The start and end of the log after each unsynced write.
-    unsynced: VecDeque<(WriteId, Offset, Offset)>,
+    /// The writes that change this log and are not synced yet, oldest first.
+    unsynced: VecDeque<Unsynced>,
+}
+
+/// The bounds that a log has on disk once a write is synced.
+#[derive(Debug)]
+struct Unsynced {
+    write: WriteId,
+    start: Offset,
+    end: Offset,
 }
 
 impl Log {
@@ -39,6 +47,7 @@ impl Log {
             .clamp(stored.log_start, stored.log_end.max(stored.log_start));
         let mut epochs = Epochs::new(stored.epochs);
         epochs.forget_below(stored.log_start);
+
         let mut log = Self {
             leader_epoch: stored.leader_epoch,
             start: stored.log_start,
@@ -59,9 +68,8 @@ impl Log {
 
     /// Updates the transaction state after the high watermark or the log start has changed.
     pub(super) fn advance_stable(&mut self) {
-        self.producers
-            .transactions
-            .advance(self.start..self.readable_end());
+        let committed = self.start..self.readable_end();
+        self.producers.transactions.advance(committed);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,14 +89,16 @@ impl Log {
         debug_assert_eq!(batch.base_offset(), self.end, "batches are contiguous");
         self.end = batch.end_offset();
         self.touch(id);
-        if self.epochs.enter(batch.leader_epoch(), batch.base_offset()) {
+
+        let starts_epoch = self.epochs.enter(batch.leader_epoch(), batch.base_offset());
+        if starts_epoch {
             write
                 .epoch_starts
                 .push((batch.leader_epoch(), batch.base_offset()));
         }
-        write
-            .forgotten
-            .extend(self.producers.enter(batch, self.high_watermark, id));
+
+        let forgotten = self.producers.enter(batch, self.high_watermark, id);
+        write.forgotten.extend(forgotten);
         write.batches.push(batch.clone());
     }
 
@@ -119,11 +129,13 @@ impl Log {
         let epoch = self.leader_epoch;
         let is_known =
             self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
+
         // If the last record is from the current epoch, it already proves that the log matches the
         // current leader's, so nothing needs to be stored.
         if is_known || self.end == 0 || self.epoch_before(self.end) == epoch {
             return None;
         }
+
         self.verified = Verified {
             epoch,
             end: (end < self.end).then_some(end),
@@ -134,9 +146,14 @@ impl Log {
 
     /// Records that the write `id` changes this log.
     pub(super) fn touch(&mut self, id: WriteId) {
+        let bounds = Unsynced {
+            write: id,
+            start: self.start,
+            end: self.end,
+        };
         match self.unsynced.back_mut() {
-            Some(last) if last.0 == id => *last = (id, self.start, self.end),
-            _ => self.unsynced.push_back((id, self.start, self.end)),
+            Some(last) if last.write == id => *last = bounds,
+            Some(_) | None => self.unsynced.push_back(bounds),
         }
     }
 
@@ -145,22 +162,24 @@ impl Log {
     // that replace them as synced.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
-        for (.., end) in &mut self.unsynced {
-            *end = (*end).min(offset);
+        for unsynced in &mut self.unsynced {
+            unsynced.end = unsynced.end.min(offset);
         }
     }
 
     /// Records that all writes up to `id` are synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.verifying.take_if(|write| *write <= id);
-        while let Some((_, start, end)) = self.unsynced.pop_front_if(|(write, ..)| *write <= id) {
-            (self.synced_start, self.synced_end) = (start, end);
+
+        while let Some(synced) = self.unsynced.pop_front_if(|oldest| oldest.write <= id) {
+            self.synced_start = synced.start;
+            self.synced_end = synced.end;
         }
     }
 
     /// Returns the newest write that is not synced yet.
     pub(super) fn waits_for(&self) -> Option<WriteId> {
-        self.unsynced.back().map(|(id, ..)| *id)
+        self.unsynced.back().map(|newest| newest.write)
     }
 
     /// Returns the offset below which records are committed and on disk, and therefore readable.

@@ -49,13 +49,25 @@ impl ProducerBatch {
 pub(super) enum Verdict {
     /// Append the batch.
     New,
-    /// The log already holds these records, at this offset and with this timestamp.
-    Held {
-        base_offset: Offset,
-        timestamp_ms: i64,
-    },
+    /// The log already holds these records.
+    Duplicate(Original),
     /// Reject the batch.
     Refused(AppendError),
+}
+
+/// Where and when the records of a duplicate were first appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Original {
+    pub(super) base_offset: Offset,
+    pub(super) timestamp_ms: i64,
+}
+
+/// A producer that can be evicted.
+struct IdleProducer {
+    id: Uuid,
+    /// The base offset of its last batch.
+    last_offset: Offset,
+    last_use: LastUse,
 }
 
 /// A sort key that orders the producers of all partitions by their last batch. It consists of the
@@ -96,6 +108,7 @@ impl Producers {
         if let Some(last) = held.back() {
             self.by_last.remove(&last.base_offset);
         }
+
         held.push_back(batch);
         self.by_last
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
@@ -115,14 +128,14 @@ impl Producers {
         if let Some(batch) = TransactionBatch::of(batch) {
             self.transactions.enter(batch);
         }
+
         let Some(batch) = ProducerBatch::of(batch) else {
             return Vec::new();
         };
         self.push(batch, Some(write));
-        let mut forgotten: Vec<_> = self
-            .forget_old(batch.producer.id, high_watermark)
-            .into_iter()
-            .collect();
+
+        let dropped = self.forget_old(batch.producer.id, high_watermark);
+        let mut forgotten: Vec<_> = dropped.into_iter().collect();
         while self.held.len() > PRODUCERS_MAX
             && let Some(idlest) = self.forget_idlest(high_watermark)
         {
@@ -150,55 +163,67 @@ impl Producers {
 
     /// Finds the producer that has been idle longest, among those whose batches are all committed.
     /// A producer with an open transaction is not idle.
-    fn find_idlest(&self, high_watermark: Offset) -> Option<(Offset, Uuid, LastUse)> {
-        let is_open = |id| {
+    fn find_idlest(&self, high_watermark: Offset) -> Option<IdleProducer> {
+        let has_open_transaction = |id| {
             let number = self
                 .last(id)
                 .and_then(|batch| batch.producer.kafka_number());
             number.is_some_and(|number| self.transactions.open(number).is_some())
         };
-        let mut committed = self
-            .by_last
-            .range(..high_watermark)
-            .map(|(last, (id, last_use))| (*last, *id, *last_use));
-        committed.find(|(_, id, _)| !is_open(*id))
+
+        let committed = self.by_last.range(..high_watermark);
+        committed
+            .map(|(&last_offset, &(id, last_use))| IdleProducer {
+                id,
+                last_offset,
+                last_use,
+            })
+            .find(|producer| !has_open_transaction(producer.id))
     }
 
     /// Returns the last use of the producer that has been idle longest.
     pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
         self.find_idlest(high_watermark)
-            .map(|(.., last_use)| last_use)
+            .map(|idlest| idlest.last_use)
     }
 
     /// Evicts the producer that has been idle longest. Returns its id, and the offset below which
     /// its batch metadata must be removed from disk.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
-        let (last, id, _) = self.find_idlest(high_watermark)?;
-        self.by_last.remove(&last);
-        self.held.remove(&id);
+        let idlest = self.find_idlest(high_watermark)?;
+        self.by_last.remove(&idlest.last_offset);
+        self.held.remove(&idlest.id);
         self.incomplete = true;
+
         // Remove metadata only up to the producer's last batch, because the same write may hold a
         // later batch with which the producer starts over.
-        Some((id, last + 1))
+        Some((idlest.id, idlest.last_offset + 1))
     }
 
+    /// Drops a producer's oldest committed batches beyond the limit. If there were any, returns the
+    /// producer and the offset of the first batch that remains.
     fn forget_old(&mut self, id: Uuid, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let held = self.held.get_mut(&id)?;
         let committed = held.partition_point(|batch| batch.base_offset < high_watermark);
         let excess = committed.saturating_sub(PRODUCER_BATCHES_MAX);
+        if excess == 0 {
+            return None;
+        }
+
         held.drain(..excess);
-        let first = held.front().filter(|_| excess > 0)?;
-        Some((id, first.base_offset))
+        Some((id, held.front()?.base_offset))
     }
 
     /// Drops the tracked batches at and above the log's new end.
     pub(super) fn truncate(&mut self, to: Offset) {
         self.transactions.truncate(to);
+
         for (_, (id, last_use)) in self.by_last.split_off(&to) {
             let Some(held) = self.held.get_mut(&id) else {
                 continue;
             };
             while held.pop_back_if(|batch| batch.base_offset >= to).is_some() {}
+
             match held.back() {
                 Some(last) => {
                     self.by_last.insert(last.base_offset, (id, last_use));
@@ -218,66 +243,77 @@ impl Producers {
     /// an exception, an unknown Kafka producer may start with any number if it may have been
     /// evicted.
     pub(super) fn judge(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
-        let begin = || match producer.is_kafka() && producer.first_sequence != 0 {
-            true => Verdict::Refused(AppendError::OutOfOrder { expected: 0 }),
-            false => Verdict::New,
+        let start_sequence = || {
+            if producer.is_kafka() && producer.first_sequence != 0 {
+                Verdict::Refused(AppendError::OutOfOrder { expected: 0 })
+            } else {
+                Verdict::New
+            }
         };
-        let Some((held, last)) = self
-            .held
-            .get(&producer.id)
-            .and_then(|held| Some((held, held.back()?)))
-        else {
+
+        let Some(last) = self.last(producer.id) else {
             // A replica that was created after records were deleted never saw their producers.
             let may_have_forgotten =
                 self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
             return if may_have_forgotten {
                 Verdict::New
             } else {
-                begin()
+                start_sequence()
             };
         };
+
         let epoch = last.producer.epoch;
         if producer.epoch > epoch {
-            return begin();
+            return start_sequence();
         }
         if producer.epoch < epoch {
             return Verdict::Refused(AppendError::ProducerFenced { epoch });
         }
-        let next = last.next_sequence();
-        // How far a sequence is ahead of the next expected one. Negative for sequences that were
-        // already used.
-        let ahead = |sequence: u32| producer.ahead(sequence, next);
-        let first = ahead(producer.first_sequence);
-        let end = first + i64::from(count);
-        if first == 0 {
+
+        // The distance from the expected sequence is negative for sequences that were already used.
+        let expected = last.next_sequence();
+        let distance = producer.ahead(producer.first_sequence, expected);
+        if distance == 0 {
             return Verdict::New;
         }
-        if end > 0 {
-            return Verdict::Refused(AppendError::OutOfOrder { expected: next });
+        let has_unused_sequences = distance + i64::from(count) > 0;
+        if has_unused_sequences {
+            return Verdict::Refused(AppendError::OutOfOrder { expected });
         }
-        let same_epoch = held
-            .iter()
-            .rev()
-            .take_while(|batch| batch.producer.epoch == epoch);
-        let mut within = same_epoch.filter_map(|batch| {
-            let begins = ahead(batch.producer.first_sequence);
-            let into = u64::try_from(first - begins).ok()?;
-            // Kafka producers retry whole batches, so a partial overlap means different records.
-            let is_repeat = !producer.is_kafka() || count == batch.count;
-            (is_repeat && end <= begins + i64::from(batch.count)).then_some((batch, into))
-        });
-        match within.next() {
-            Some((batch, into)) => Verdict::Held {
-                base_offset: batch.base_offset + into,
-                timestamp_ms: batch.timestamp_ms,
-            },
+
+        match self.find_original(producer, count, expected) {
+            Some(original) => Verdict::Duplicate(original),
             // Return `OutOfOrder` instead of `Duplicate`. Kafka clients treat a duplicate error as
             // success, and older brokers would pass `Duplicate` on to them as such an error.
-            None if producer.is_kafka() => {
-                Verdict::Refused(AppendError::OutOfOrder { expected: next })
-            }
+            None if producer.is_kafka() => Verdict::Refused(AppendError::OutOfOrder { expected }),
             None => Verdict::Refused(AppendError::Duplicate),
         }
+    }
+
+    /// Finds `count` records that the producer has sent before, if one tracked batch of its epoch
+    /// holds them all. Sequences are compared by their distance from `expected`, the next one.
+    fn find_original(&self, producer: Producer, count: u32, expected: u64) -> Option<Original> {
+        let start = producer.ahead(producer.first_sequence, expected);
+        let end = start + i64::from(count);
+
+        let newest_first = self.held.get(&producer.id)?.iter().rev();
+        for batch in newest_first.take_while(|batch| batch.producer.epoch == producer.epoch) {
+            let batch_start = producer.ahead(batch.producer.first_sequence, expected);
+            let batch_end = batch_start + i64::from(batch.count);
+            let Ok(skipped) = u64::try_from(start - batch_start) else {
+                continue;
+            };
+
+            // Kafka producers retry whole batches, so a partial overlap means different records.
+            let is_repeat = !producer.is_kafka() || count == batch.count;
+            if is_repeat && end <= batch_end {
+                return Some(Original {
+                    base_offset: batch.base_offset + skipped,
+                    timestamp_ms: batch.timestamp_ms,
+                });
+            }
+        }
+        None
     }
 }
 
@@ -308,10 +344,10 @@ mod tests {
     }
 
     fn held(base_offset: Offset) -> Verdict {
-        Verdict::Held {
+        Verdict::Duplicate(Original {
             base_offset,
             timestamp_ms: 1_000,
-        }
+        })
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! index covers all partitions, because a request with the same key but different records may go to
 //! another partition.
 
+use super::producers::{Original, Verdict};
 use super::{AppendError, Replicas};
 use crate::Mono;
 use crate::dedup::{KeyHash, KeyUse, Receipt, Receipts, StoredReceipts, codec};
@@ -12,7 +13,7 @@ use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::{DEDUP_BYTES_MAX, REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
 use crate::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 /// The memory that a receipt uses with its index entry, in bytes. `ROW_WEIGHT` is the overhead of a
 /// row beyond its receipts.
@@ -86,11 +87,13 @@ impl Table {
     pub(super) fn load(&mut self, now: Mono, partition: TopicPartition, stored: StoredReceipts) {
         let StoredReceipts { id, receipts } = stored;
         self.next_id = self.next_id.max(id + 1);
+
         let row = Row {
             partition,
             until: now + u64::from(receipts.left_ms),
             receipts,
         };
+
         self.by_key.extend(row.index(id));
         self.by_offset
             .insert((partition, row.receipts.base_offset, id));
@@ -98,6 +101,7 @@ impl Table {
             share.bytes += row.weight();
             share.by_expiry.insert((row.until, id));
         });
+
         self.rows.insert(id, row);
         self.evict(now);
     }
@@ -125,7 +129,10 @@ impl Table {
             && let Some((until, id)) = self.shares[topic].by_expiry.first().copied()
         {
             let keys = self.remove(id);
-            self.evicted += if until > now { keys } else { 0 };
+            // A key whose window has already ended does not count as evicted.
+            if until > now {
+                self.evicted += keys;
+            }
         }
     }
 
@@ -148,11 +155,13 @@ impl Table {
             .rows
             .remove(&id)
             .expect("the indexes name only rows that exist");
+
         for entry in row.index(id) {
             self.by_key.remove(&entry);
         }
         self.by_offset
             .remove(&(row.partition, row.receipts.base_offset, id));
+
         self.change_share(row.receipts.topic, |share| {
             share.bytes -= row.weight();
             share.by_expiry.remove(&(row.until, id));
@@ -167,22 +176,26 @@ impl Table {
             return;
         }
         self.sweep_at = now + SWEEP_MS;
+
         let expired = self
             .shares
             .values()
             .flat_map(|share| share.by_expiry.range(..=(now, u64::MAX)));
-        for id in expired.map(|(_, id)| *id).collect::<Vec<_>>() {
+        let expired: Vec<_> = expired.map(|(_, id)| *id).collect();
+        for id in expired {
             self.remove(id);
         }
     }
 
     /// Removes the receipts of a replica's batches at and above `to`.
     pub(super) fn truncate(&mut self, partition: TopicPartition, to: Offset) {
-        for id in self.within(partition, to..Offset::MAX).collect::<Vec<_>>() {
+        let truncated: Vec<_> = self.within(partition, to..Offset::MAX).collect();
+        for id in truncated {
             self.remove(id);
         }
     }
 
+    /// Iterates over the ids of the rows whose batches start in a range of offsets.
     fn within(
         &self,
         partition: TopicPartition,
@@ -203,22 +216,25 @@ impl Table {
             left_ms: u32::try_from(row.until - now).unwrap_or(u32::MAX),
             ..row.receipts.clone()
         });
+
         batch.clone().with_receipts(&live.collect::<Vec<_>>())
     }
 
-    /// Iterates over the unexpired receipts of a key, for the pieces from `first` to `last`.
+    /// Iterates over the unexpired receipts of a key, for a range of pieces.
     fn of_key(
         &self,
         now: Mono,
         key: KeyHash,
-        (first, last): (u32, u32),
+        pieces: RangeInclusive<u32>,
     ) -> impl Iterator<Item = (&Row, &Receipt)> {
-        let entries = self
-            .by_key
-            .range((key, first, 0, 0)..=(key, last, u64::MAX, u32::MAX));
-        entries.filter_map(move |(_, _, id, at)| {
+        let first = (key, *pieces.start(), 0, 0);
+        let last = (key, *pieces.end(), u64::MAX, u32::MAX);
+
+        let entries = self.by_key.range(first..=last);
+        entries.filter_map(move |(_, _, id, index)| {
             let row = self.rows.get(id).filter(|row| row.until > now)?;
-            Some((row, row.receipts.list.get(*at as usize)?))
+            let receipt = row.receipts.list.get(*index as usize)?;
+            Some((row, receipt))
         })
     }
 }
@@ -232,25 +248,29 @@ pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
 /// Returns the receipts for `placed`, a batch with assigned offsets that was merged from the
 /// publishers' batches in `parts`.
 pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) -> Vec<Receipts> {
-    let (mut lists, mut delta) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    // Receipts share a row if they have the same topic and window.
+    let mut lists = BTreeMap::<(TopicId, u32), Vec<Receipt>>::new();
+    let mut delta = 0;
     for part in parts {
-        if let Some((asked, receipt)) = part.receipts().first().zip(claim_of(part)) {
-            lists
-                .entry((asked.topic, asked.left_ms))
-                .or_default()
-                .push(Receipt { delta, ..*receipt });
+        if let Some(claimed) = part.receipts().first()
+            && let Some(receipt) = claim_of(part)
+        {
+            let list = lists.entry((claimed.topic, claimed.left_ms)).or_default();
+            list.push(Receipt { delta, ..*receipt });
         }
         delta += part.count();
     }
-    let (base_offset, timestamp_ms) = (placed.base_offset(), placed.max_timestamp_ms());
-    let row = |((topic, left_ms), list): ((TopicId, u32), Vec<Receipt>)| Receipts {
+
+    let base_offset = placed.base_offset();
+    let timestamp_ms = placed.max_timestamp_ms();
+    let rows = lists.into_iter().map(|((topic, left_ms), list)| Receipts {
         topic,
         base_offset,
         timestamp_ms,
         left_ms,
         list: list.into(),
-    };
-    lists.into_iter().map(row).collect()
+    });
+    rows.collect()
 }
 
 impl Replicas {
@@ -258,13 +278,13 @@ impl Replicas {
     /// are out of sync are ignored, because they may hold records that will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
         let is_in_sync = |row: &Row| {
-            self.entry(row.partition)
-                .is_some_and(|it| it.isr.contains(&self.config.me))
+            let entry = self.entry(row.partition);
+            entry.is_some_and(|entry| entry.isr.contains(&self.config.me))
         };
-        let mut known = self.receipts.of_key(now, key, (0, u32::MAX));
-        known
-            .find(|(row, _)| is_in_sync(row))
-            .map(|(_, receipt)| receipt.used)
+
+        let mut known = self.receipts.of_key(now, key, 0..=u32::MAX);
+        let (_, receipt) = known.find(|(row, _)| is_in_sync(row))?;
+        Some(receipt.used)
     }
 
     /// Returns the numbers of remembered and evicted idempotency keys.
@@ -275,34 +295,32 @@ impl Replicas {
         }
     }
 
-    /// Returns the offset and timestamp of a piece that the log already holds, or `None` if the
-    /// piece must be appended.
-    ///
-    /// # Errors
-    /// Fails if the key was used for a different request, or for a request that was partitioned
-    /// differently.
-    pub(super) fn judge_claim(
-        &self,
-        partition: TopicPartition,
-        claim: &Receipt,
-    ) -> Result<Option<(Offset, i64)>, AppendError> {
+    /// Decides on a piece of a publish with an idempotency key. The piece is rejected if the key
+    /// was used for a different request, or for a request that was partitioned differently.
+    pub(super) fn judge_claim(&self, partition: TopicPartition, claim: &Receipt) -> Verdict {
         let mut same_piece = self
             .receipts
-            .of_key(self.now, claim.key, (claim.piece, claim.piece));
-        let held = same_piece
+            .of_key(self.now, claim.key, claim.piece..=claim.piece);
+        let stored = same_piece
             .find(|(row, receipt)| row.partition == partition && receipt.used == claim.used);
-        if let Some((Row { receipts, .. }, receipt)) = held {
-            return Ok(Some((
-                receipts.base_offset.saturating_add(receipt.delta.into()),
-                receipts.timestamp_ms,
-            )));
+        if let Some((row, receipt)) = stored {
+            return Verdict::Duplicate(Original {
+                base_offset: row
+                    .receipts
+                    .base_offset
+                    .saturating_add(receipt.delta.into()),
+                timestamp_ms: row.receipts.timestamp_ms,
+            });
         }
+
         match self.find_key(self.now, claim.key) {
             Some(first) if first.fingerprint != claim.used.fingerprint => {
-                Err(AppendError::KeyReused)
+                Verdict::Refused(AppendError::KeyReused)
             }
-            Some(first) if first.layout != claim.used.layout => Err(AppendError::Repartitioned),
-            Some(_) | None => Ok(None),
+            Some(first) if first.layout != claim.used.layout => {
+                Verdict::Refused(AppendError::Repartitioned)
+            }
+            Some(_) | None => Verdict::New,
         }
     }
 }
@@ -359,7 +377,7 @@ mod tests {
         let busy: Vec<_> = (0..530)
             .map(|row| enter(&mut table, topic(2), row * 1_000))
             .collect();
-        let has = |key| table.of_key(0, key, (0, 0)).next().is_some();
+        let has = |key| table.of_key(0, key, 0..=0).next().is_some();
         assert_eq!([quiet, busy[0], busy[529]].map(has), [true, false, true]);
         assert!(table.bytes <= DEDUP_BYTES_MAX);
         assert_eq!(table.evicted + table.by_key.len(), 531_000);

@@ -84,33 +84,33 @@ impl Replica {
     }
 
     pub(super) fn view(&self, rules: Rules) -> ReplicaView {
-        let (role, followers) = match &self.part {
-            Duty::Offline => (Role::Offline, None),
-            Duty::Follower => (Role::Follower, None),
-            Duty::Leader(leading) => (Role::Leader, Some(leading)),
+        let log = &self.log;
+        let role = match &self.part {
+            Duty::Offline => Role::Offline,
+            Duty::Follower => Role::Follower,
+            Duty::Leader(_) => Role::Leader,
         };
-        let high_watermark = self.log.readable_end();
+        let leading = self.leading();
+
+        let high_watermark = log.readable_end();
+        let low_watermark = leading.map_or(log.synced_start, |leading| leading.low_watermark(log));
+        // Earlier leaders may have acknowledged any record that this leader has inherited.
+        let acked_end = leading.map_or(high_watermark, |leading| {
+            high_watermark.max(leading.epoch_start)
+        });
+        let followers = leading.into_iter().flat_map(Leading::matches).collect();
+        let ignores_open = rules.without(Weakening::StableAtHighWatermark);
+
         ReplicaView {
             role,
-            leader_epoch: self.log.leader_epoch,
-            log_start: self.log.start,
-            low_watermark: followers.map_or(self.log.synced_start, |leading| {
-                leading.low_watermark(&self.log)
-            }),
+            leader_epoch: log.leader_epoch,
+            log_start: log.start,
+            low_watermark,
             high_watermark,
-            acked_end: followers.map_or(high_watermark, |leading| {
-                high_watermark.max(leading.epoch_start)
-            }),
-            log_end: self.log.end,
-            followers: followers
-                .into_iter()
-                .flat_map(|leading| leading.matches())
-                .collect(),
-            transactions: self
-                .log
-                .producers
-                .transactions
-                .view(rules.without(Weakening::StableAtHighWatermark)),
+            acked_end,
+            log_end: log.end,
+            followers,
+            transactions: log.producers.transactions.view(ignores_open),
         }
     }
 }

@@ -15,6 +15,7 @@ impl Replicas {
         let Some((log, _)) = led.filter(|(log, _)| log.leader_epoch == epoch) else {
             return;
         };
+
         let to = if unbounded {
             to
         } else {
@@ -23,6 +24,7 @@ impl Replicas {
         if to <= log.start {
             return;
         }
+
         log.start = to;
         log.epochs.forget_below(to);
         self.writes.stage(partition, log);

@@ -1,10 +1,10 @@
 //! Applies images to the replicas: which of them lead or follow, and which data is kept or may be
 //! deleted.
 
-use super::leader::{self, Leading, Progress};
+use super::leader::{self, Leading, Progress, Registration};
 use super::replica::{Completeness, Duty, Replica};
 use super::{Action, AppendError, Replicas};
-use crate::control::image::{BrokerState, Image, PartitionEntry, TopicEntry};
+use crate::control::image::{Image, PartitionEntry, TopicEntry};
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
 use crate::rules::Weakening;
 use std::collections::BTreeSet;
@@ -13,45 +13,50 @@ use std::sync::Arc;
 impl Replicas {
     /// Applies a committed image, if it registers this process.
     pub(super) fn obey(&mut self, image: Arc<Image>) {
-        if self
-            .image
-            .as_ref()
-            .is_some_and(|known| known.at >= image.at)
+        // A broker never returns to an older image (M1).
+        if let Some(known) = &self.image
+            && known.at >= image.at
         {
             return;
         }
-        let mine = image
+
+        let own_entry = image
             .brokers
             .get(&self.config.me)
             .filter(|entry| entry.run_id == self.config.run_id);
-        let Some(mine) = mine.map(|entry| entry.broker_epoch) else {
+        let Some(broker_epoch) = own_entry.map(|entry| entry.broker_epoch) else {
             // The image does not register this process. If it was never registered, there is
             // nothing to do yet. If it was, a newer process has taken over the broker id, and this
             // process must stop serving.
             if self.registered.take().is_some() {
-                let all: Vec<_> = self.replicas.keys().copied().collect();
-                all.into_iter()
-                    .for_each(|partition| self.go_offline(partition, None));
+                let partitions: Vec<_> = self.replicas.keys().copied().collect();
+                for partition in partitions {
+                    self.go_offline(partition, None);
+                }
                 self.image = Some(image);
             }
             return;
         };
-        let first = self.registered.replace(mine).is_none();
+
+        let is_first = self.registered.replace(broker_epoch).is_none();
         let before = self.image.replace(Arc::clone(&image));
-        let before = before.filter(|_| !first);
+        let before = before.filter(|_| !is_first);
+
         // A replica that is missing at startup may have been lost. A replica that is assigned to
         // this broker later is new.
-        let completeness = if first {
+        let completeness = if is_first {
             Completeness::Unknown
         } else {
             Completeness::Complete
         };
         for (id, topic) in &image.topics {
-            let same = before.as_ref().and_then(|before| before.topics.get(id));
-            if !same.is_some_and(|same| Arc::ptr_eq(same, topic) || same == topic) {
+            let old_topic = before.as_ref().and_then(|before| before.topics.get(id));
+            let is_unchanged = old_topic.is_some_and(|old| Arc::ptr_eq(old, topic) || old == topic);
+            if !is_unchanged {
                 self.obey_topic(*id, topic, &image, completeness);
             }
         }
+
         self.forget_unknown_topics(before.as_deref(), &image);
         if before.is_none_or(|before| before.brokers != image.brokers) {
             self.obey_brokers(&image);
@@ -66,15 +71,18 @@ impl Replicas {
         image: &Image,
         if_new: Completeness,
     ) {
-        for (index, part) in (0_u32..).zip(&entry.partitions) {
+        for (index, partition_entry) in (0_u32..).zip(&entry.partitions) {
             let partition = TopicPartition {
                 topic,
                 partition: index,
             };
-            self.obey_partition(partition, part, part.floor(&entry.config), image, if_new);
+            let min_isr = partition_entry.floor(&entry.config);
+            self.obey_partition(partition, partition_entry, min_isr, image, if_new);
         }
     }
 
+    /// Gives this broker's replica the role that the image assigns to it. `if_new` applies to a
+    /// replica that does not exist yet.
     fn obey_partition(
         &mut self,
         partition: TopicPartition,
@@ -91,15 +99,21 @@ impl Replicas {
             }
             return;
         }
-        let mine = self.replicas.entry(partition).or_insert_with(|| Replica {
+
+        let replica = self.replicas.entry(partition).or_insert_with(|| Replica {
             completeness: if_new,
             ..Replica::default()
         });
-        let resumes = self.rules.without(Weakening::ResumeLeaderEpoch)
-            && mine.leading().is_none()
-            && entry.leader_epoch == mine.log.leader_epoch;
-        let (known, leads) = (mine.log.leader_epoch, mine.leading().is_some());
-        if entry.leader == Some(me) && (entry.leader_epoch > known || resumes) {
+        let known_epoch = replica.log.leader_epoch;
+        let leads = replica.leading().is_some();
+        let is_elected = entry.leader == Some(me);
+        let is_newer_epoch = entry.leader_epoch > known_epoch;
+        let is_same_epoch = entry.leader_epoch == known_epoch;
+        let resumes = self.rules.without(Weakening::ResumeLeaderEpoch) && !leads && is_same_epoch;
+
+        if is_elected && (is_newer_epoch || resumes) {
+            // End any leadership of an older epoch first. A restarted replica then stays a follower
+            // until it has compared logs (R7).
             self.set_part(partition, Duty::Follower, Some(me));
             self.adopt(partition, entry.leader_epoch);
             if self.must_compare(partition, entry, image) {
@@ -107,13 +121,13 @@ impl Replicas {
             } else {
                 self.lead(partition, image);
             }
-        } else if leads && entry.leader == Some(me) && entry.leader_epoch == known {
+        } else if is_elected && leads && is_same_epoch {
             self.learn(partition, entry, min_isr, image);
         } else {
-            if leads || matches!(mine.part, Duty::Offline) {
+            if leads || matches!(replica.part, Duty::Offline) {
                 self.set_part(partition, Duty::Follower, entry.leader);
             }
-            if entry.leader_epoch > known {
+            if is_newer_epoch {
                 self.adopt(partition, entry.leader_epoch);
             }
         }
@@ -122,16 +136,17 @@ impl Replicas {
     /// Starts leading in the most recently adopted epoch. R4: that epoch is always above all
     /// previously known leader epochs.
     pub(super) fn lead(&mut self, partition: TopicPartition, image: &Image) {
-        let (Some(topic), Some(entry)) = (
-            image.topics.get(&partition.topic),
-            image.partition(partition),
-        ) else {
+        let Some(topic) = image.topics.get(&partition.topic) else {
+            return;
+        };
+        let Some(entry) = image.partition(partition) else {
             return;
         };
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
-        let (min_isr, log_end) = (entry.floor(&topic.config), replica.log.end);
+        let min_isr = entry.floor(&topic.config);
+        let log_end = replica.log.end;
 
         replica.completeness = Completeness::Complete;
         replica.part = Duty::Leader(Box::new(Leading::new(&replica.log, entry, min_isr)));
@@ -151,40 +166,42 @@ impl Replicas {
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        leading.compression = image
-            .topics
-            .get(&partition.topic)
-            .and_then(|topic| topic.config.compression);
+
+        let topic = image.topics.get(&partition.topic);
+        leading.compression = topic.and_then(|topic| topic.config.compression);
         leading.learn(entry, min_isr, image);
+
         let wanted: BTreeSet<BrokerId> = placed(entry).into_iter().filter(|id| *id != me).collect();
-        let gone: Vec<_> = leading
+        let removed: Vec<_> = leading
             .followers
             .keys()
             .filter(|id| !wanted.contains(id))
             .copied()
             .collect();
-        let mut fresh = Vec::new();
+
+        let mut added = Vec::new();
         for id in wanted {
-            let found = leader::registration(image, id);
-            let known = leading.followers.get_mut(&id);
-            match known {
+            let registration = leader::registration(image, id);
+            let broker_epoch = registration.map(|found| found.broker_epoch);
+            match leading.followers.get_mut(&id) {
                 // Keep the progress only for the same registration. A new process may have a
                 // different volume, so nothing is known about its log.
-                Some(progress) if progress.registration == found.map(|found| found.0) => {
-                    let state = found.map(|found| found.1);
-                    progress.fenced = state.is_none_or(|state| state == BrokerState::Fenced);
+                Some(progress) if progress.registration == broker_epoch => {
+                    progress.fenced = registration.is_none_or(Registration::is_fenced);
                     progress.active = !progress.fenced;
                 }
-                Some(_) | None => fresh.push((id, found, log.end)),
+                Some(_) | None => added.push((id, Progress::new(registration, log.end))),
             }
         }
-        for id in gone {
+
+        for id in removed {
             self.drop_follower(partition, id);
         }
-        for (id, found, end) in fresh {
+        for (id, progress) in added {
             self.drop_follower(partition, id);
-            self.add_follower(partition, id, Progress::new(found, end));
+            self.add_follower(partition, id, progress);
         }
+
         self.watch_members(partition);
         self.touched.insert(partition);
         self.seen.insert(partition);
@@ -195,21 +212,19 @@ impl Replicas {
         let led: Vec<_> = self
             .replicas
             .iter()
-            .filter(|(_, mine)| mine.leading().is_some())
-            .map(|(id, _)| *id)
+            .filter(|(_, replica)| replica.leading().is_some())
+            .map(|(partition, _)| *partition)
             .collect();
+
         for partition in led {
             let Some(topic) = image.topics.get(&partition.topic) else {
                 continue;
             };
-            let entry = usize::try_from(partition.partition)
-                .ok()
-                .and_then(|index| topic.partitions.get(index));
-            let known = self
-                .replicas
-                .get(&partition)
-                .map(|mine| mine.log.leader_epoch);
-            if let Some(entry) = entry.filter(|entry| Some(entry.leader_epoch) == known) {
+            let index = usize::try_from(partition.partition).ok();
+            if let Some(entry) = index.and_then(|index| topic.partitions.get(index))
+                && let Some(replica) = self.replicas.get(&partition)
+                && entry.leader_epoch == replica.log.leader_epoch
+            {
                 self.learn(partition, entry, entry.floor(&topic.config), image);
             }
         }
@@ -218,41 +233,37 @@ impl Replicas {
     /// Handles topics that the image does not have. T1: only a tombstone permits deletion. The data
     /// of a topic that is merely missing is kept offline.
     fn forget_unknown_topics(&mut self, before: Option<&Image>, image: &Image) {
-        let missing = |id: &TopicId| !image.topics.contains_key(id);
-        let suspects: BTreeSet<TopicId> = match before {
+        let is_missing = |id: &TopicId| !image.topics.contains_key(id);
+        let missing: BTreeSet<TopicId> = match before {
             Some(before) => {
-                let dead = image
+                let newly_deleted = image
                     .tombstones
                     .keys()
                     .filter(|id| !before.tombstones.contains_key(id));
-                before
-                    .topics
-                    .keys()
-                    .chain(dead)
-                    .filter(|id| missing(id))
-                    .copied()
-                    .collect()
+                let candidates = before.topics.keys().chain(newly_deleted);
+                candidates.copied().filter(is_missing).collect()
             }
-            None => self
-                .replicas
-                .keys()
-                .map(|id| id.topic)
-                .filter(missing)
-                .collect(),
+            None => {
+                let on_disk = self.replicas.keys().map(|partition| partition.topic);
+                on_disk.filter(is_missing).collect()
+            }
         };
-        for topic in suspects {
-            let range = TopicPartition {
+
+        for topic in missing {
+            let first = TopicPartition {
                 topic,
                 partition: 0,
-            }..=TopicPartition {
+            };
+            let last = TopicPartition {
                 topic,
                 partition: u32::MAX,
             };
             let held: Vec<_> = self
                 .replicas
-                .range(range)
+                .range(first..=last)
                 .map(|(partition, _)| *partition)
                 .collect();
+
             for partition in held {
                 self.go_offline(partition, None);
                 if image.tombstones.contains_key(&topic) {
@@ -266,10 +277,8 @@ impl Replicas {
     }
 
     pub(super) fn go_offline(&mut self, partition: TopicPartition, leader: Option<BrokerId>) {
-        if self
-            .replicas
-            .get(&partition)
-            .is_some_and(|mine| !matches!(mine.part, Duty::Offline))
+        if let Some(replica) = self.replicas.get(&partition)
+            && !matches!(replica.part, Duty::Offline)
         {
             self.set_part(partition, Duty::Offline, leader);
         }
@@ -280,39 +289,37 @@ impl Replicas {
     pub(super) fn set_part(
         &mut self,
         partition: TopicPartition,
-        part: Duty,
+        duty: Duty,
         leader: Option<BrokerId>,
     ) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
-        let old = std::mem::replace(&mut replica.part, part);
+        let old_duty = std::mem::replace(&mut replica.part, duty);
         self.seen.insert(partition);
-        let Duty::Leader(old) = old else { return };
+
+        let Duty::Leader(old) = old_duty else { return };
         self.tail_bytes -= old.tail.bytes();
+
+        // The next leader may or may not have these records.
         for waiting in old.waiting_all.into_iter().chain(old.waiting_leader) {
             self.out.rest.push(Action::Acked {
                 ticket: waiting.ticket,
                 result: Err(AppendError::Unknown),
             });
         }
-        self.out.rest.extend(
-            old.confirming
-                .into_iter()
-                .map(|asker| asker.answer(false, leader)),
-        );
-        let gathered = self
-            .gathered
-            .remove(&partition)
-            .into_iter()
-            .flat_map(|gathered| gathered.appends);
-        for append in gathered {
-            let result = Err(AppendError::NotLeader { leader });
-            self.out.rest.push(Action::Acked {
-                ticket: append.ticket,
-                result,
-            });
+        for query in old.confirming {
+            self.out.rest.push(query.answer(false, leader));
         }
+        if let Some(gathered) = self.gathered.remove(&partition) {
+            for append in gathered.appends {
+                self.out.rest.push(Action::Acked {
+                    ticket: append.ticket,
+                    result: Err(AppendError::NotLeader { leader }),
+                });
+            }
+        }
+
         for (id, progress) in old.followers {
             self.forget_follower(partition, id, &progress);
         }
@@ -323,6 +330,7 @@ impl Replicas {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
+
         let write = self.writes.stage(partition, &mut replica.log);
         if self.rules.without(Weakening::TruncateToHighWatermark) {
             let high_watermark = replica.log.high_watermark;
@@ -332,6 +340,7 @@ impl Replicas {
                 replica.log.truncate(self.writes.id(), high_watermark);
             }
         }
+
         replica.log.leader_epoch = epoch;
         replica.alarmed = false;
         if !replica.is_complete() {

@@ -23,11 +23,12 @@ const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
+    /// Records may be appended as soon as the inbox is drained.
     #[default]
     Open,
-    InFlight {
-        until: Mono,
-    },
+    /// A commit is in flight, and new records wait for it.
+    InFlight { until: Mono },
+    /// A commit has completed, and the leader waits for its publishers to publish again.
     Returning {
         acknowledged: usize,
         returned: usize,
@@ -47,6 +48,7 @@ pub(super) struct Rounds {
     /// The number of upcoming commits for which the leader skips the wait for acknowledged
     /// publishers, because too few of them published again during the last wait.
     skip: u32,
+    /// The value that `skip` was last set to. It about doubles with each wait that fails.
     skipped_last: u32,
     /// When the last commit started.
     started: Mono,
@@ -68,18 +70,17 @@ impl Rounds {
 
     /// Records the start of a commit whose publishers wait for followers.
     pub(super) fn started(&mut self, now: Mono) {
-        (self.phase, self.started) = (
-            Phase::InFlight {
-                until: now + IN_FLIGHT_MS,
-            },
-            now,
-        );
+        self.phase = Phase::InFlight {
+            until: now + IN_FLIGHT_MS,
+        };
+        self.started = now;
     }
 
     /// Returns whether waiting records may be appended now. Must be called once in each step, with
     /// the number of publishes that the step acknowledged.
     pub(super) fn is_open(&mut self, now: Mono, acknowledged: usize) -> bool {
         self.await_publishers(now, acknowledged);
+
         match self.phase {
             _ if self.is_urgent => {}
             Phase::Open => {}
@@ -93,36 +94,51 @@ impl Rounds {
                 if returned < acknowledged && now < until {
                     return false;
                 }
-                let longer = (2 * self.skipped_last + 1).min(SKIPPED_MAX);
-                // Keep waiting after future commits only if at least three quarters of the
-                // acknowledged publishers published again. Publishers that send at a fixed rate
-                // reach only two thirds during the wait, and gain nothing from it.
-                self.skipped_last = if 4 * returned >= 3 * acknowledged {
-                    0
-                } else {
-                    longer
-                };
-                self.skip = self.skipped_last;
+                self.update_skipping(acknowledged, returned);
             }
         }
         self.phase = Phase::Open;
-        if !self.is_unflushed {
-            (self.bytes, self.is_urgent) = (0, false);
+
+        // The rest of the inbox belongs in the same commit.
+        if self.is_unflushed {
+            return false;
         }
-        !self.is_unflushed
+        self.bytes = 0;
+        self.is_urgent = false;
+        true
     }
 
-    fn await_publishers(&mut self, now: Mono, new: usize) {
+    /// Decides after a wait for publishers how many of the next waits are skipped.
+    fn update_skipping(&mut self, acknowledged: usize, returned: usize) {
+        // Keep waiting after future commits only if at least three quarters of the acknowledged
+        // publishers published again. Publishers that send at a fixed rate reach only two thirds
+        // during the wait, and gain nothing from it.
+        let was_worthwhile = 4 * returned >= 3 * acknowledged;
+        self.skipped_last = if was_worthwhile {
+            0
+        } else {
+            (2 * self.skipped_last + 1).min(SKIPPED_MAX)
+        };
+        self.skip = self.skipped_last;
+    }
+
+    /// Starts or skips the wait for publishers that were just acknowledged.
+    fn await_publishers(&mut self, now: Mono, newly_acknowledged: usize) {
+        if newly_acknowledged == 0 {
+            return;
+        }
+
         match &mut self.phase {
-            _ if new == 0 => {}
-            Phase::Returning { acknowledged, .. } => *acknowledged += new,
+            Phase::Returning { acknowledged, .. } => *acknowledged += newly_acknowledged,
             Phase::Open | Phase::InFlight { .. } if self.skip > 0 => {
-                (self.phase, self.skip) = (Phase::Open, self.skip - 1);
+                self.phase = Phase::Open;
+                self.skip -= 1;
             }
             Phase::Open | Phase::InFlight { .. } => {
-                let until = now + (2 * (now - self.started)).clamp(RETURN_MS_MIN, RETURN_MS_MAX);
+                let commit_ms = now - self.started;
+                let until = now + (2 * commit_ms).clamp(RETURN_MS_MIN, RETURN_MS_MAX);
                 self.phase = Phase::Returning {
-                    acknowledged: new,
+                    acknowledged: newly_acknowledged,
                     returned: 0,
                     until,
                 };

@@ -62,10 +62,12 @@ impl Throttle {
         let began = std::mem::replace(&mut self.busy_since, now);
         let covered = bytes.min(self.credit);
         self.credit -= covered;
+
         let excess = (bytes - covered).saturating_sub(FREE_BYTES);
         if excess == 0 || published_at.is_none_or(|at| at + PUBLISHING_MS < began) {
             return None;
         }
+
         let percent = u64::try_from(100 * PAUSE_FACTOR * excess / bytes).expect("at most 400");
         // The clock counts whole milliseconds, so charge at least one for every transfer.
         let pause = ((now - began).max(1) * percent).div_ceil(100);

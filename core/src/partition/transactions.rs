@@ -70,11 +70,8 @@ struct Known {
 impl ReplicaView {
     /// Returns the offset below which every transaction is permanently committed or aborted.
     pub fn last_stable(&self) -> Offset {
-        let unstable_from = self
-            .transactions
-            .0
-            .as_ref()
-            .and_then(|known| known.unstable_from);
+        let known = self.transactions.0.as_ref();
+        let unstable_from = known.and_then(|known| known.unstable_from);
         unstable_from.map_or(self.high_watermark, |from| {
             from.max(self.log_start).min(self.high_watermark)
         })
@@ -83,12 +80,11 @@ impl ReplicaView {
     /// Returns the offset after the last record that readers of committed records get.
     pub fn visible_end(&self) -> Offset {
         let stable = self.last_stable();
-        let last_run = self
-            .transactions
-            .0
-            .as_ref()
-            .map(|known| &known.hidden)
-            .filter(|run| run.end >= stable);
+        let known = self.transactions.0.as_ref();
+        let hidden = known.map(|known| &known.hidden);
+
+        // Markers and aborted records at the end of the stable range do not count.
+        let last_run = hidden.filter(|run| run.end >= stable);
         last_run.map_or(stable, |run| run.start.max(self.log_start).min(stable))
     }
 
@@ -103,11 +99,9 @@ impl ReplicaView {
     /// Returns the end of the run of aborted records and abort markers that contains `offset`. If
     /// `offset` is not in such a run, returns it unchanged.
     pub fn after_aborted(&self, offset: Offset) -> Offset {
-        self.transactions
-            .0
-            .as_ref()
-            .and_then(|known| known.aborted.end_of(offset))
-            .unwrap_or(offset)
+        let known = self.transactions.0.as_ref();
+        let run_end = known.and_then(|known| known.aborted.end_of(offset));
+        run_end.unwrap_or(offset)
     }
 
     /// Returns whether readers of committed records must skip the batch. The batch must be below
@@ -126,11 +120,8 @@ impl ReplicaView {
 
     /// Returns whether a producer has an open transaction in this epoch.
     pub fn has_open(&self, producer: ProducerEpoch) -> bool {
-        let open = self
-            .transactions
-            .0
-            .as_ref()
-            .and_then(|known| known.open.get(&producer.id));
+        let known = self.transactions.0.as_ref();
+        let open = known.and_then(|known| known.open.get(&producer.id));
         open.is_some_and(|open| open.producer == producer)
     }
 }
@@ -156,9 +147,9 @@ impl Transactions {
     /// Restores the state from the stored batches, which must be in log order.
     pub(super) fn stored(batches: Vec<TransactionBatch>) -> Self {
         let mut transactions = Self::default();
-        batches
-            .into_iter()
-            .for_each(|batch| transactions.enter(batch));
+        for batch in batches {
+            transactions.enter(batch);
+        }
         transactions
     }
 
@@ -185,6 +176,7 @@ impl Transactions {
     /// offsets.
     pub(super) fn advance(&mut self, committed: Range<Offset>) {
         let Some(state) = &mut self.0 else { return };
+
         state.known.aborted.forget_below(committed.start);
         let deleted = state
             .unstable
@@ -193,6 +185,8 @@ impl Transactions {
             state.unstable.drain(..deleted);
             state.index_again();
         }
+
+        // A batch becomes stable once its producer's next marker is below the high watermark.
         while let Some(first) = state.unstable.front().copied() {
             let id = first.producer.id;
             let marker = state
@@ -235,7 +229,9 @@ impl Transactions {
 
 impl State {
     fn index(&mut self, batch: TransactionBatch) {
-        let (id, open) = (batch.producer.id, &mut self.known.open);
+        let id = batch.producer.id;
+        let open = &mut self.known.open;
+
         if batch.part != Part::Records {
             self.markers.insert((id, batch.base_offset), batch.part);
             Arc::make_mut(open).remove(&id);
@@ -249,21 +245,31 @@ impl State {
     }
 
     fn index_again(&mut self) {
-        (self.markers, self.known.open) = Default::default();
+        self.markers = BTreeMap::new();
+        self.known.open = Arc::default();
+
         let unstable = std::mem::take(&mut self.unstable);
-        unstable.iter().for_each(|batch| self.index(*batch));
+        for batch in &unstable {
+            self.index(*batch);
+        }
         self.unstable = unstable;
     }
 
     /// Removes the first unstable batch and applies `outcome`, the marker that ended its
     /// transaction.
     fn settle(&mut self, batch: TransactionBatch, outcome: Part) {
-        let (start, end) = (batch.base_offset, batch.end_offset);
+        let start = batch.base_offset;
+        let end = batch.end_offset;
         self.unstable.pop_front();
         self.markers.remove(&(batch.producer.id, start));
-        if (batch.part, outcome) == (Part::Records, Part::Commit) {
-            return self.resolved.push(start);
+
+        if batch.part == Part::Records && outcome == Part::Commit {
+            self.resolved.push(start);
+            return;
         }
+
+        // Readers skip everything else: markers and aborted records. If a visible record precedes
+        // this batch, a new run begins, and the store no longer needs the old run's commit markers.
         if self.known.hidden.end != start {
             self.resolved.append(&mut self.hidden_commits);
             self.known.hidden.start = start;

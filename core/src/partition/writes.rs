@@ -9,23 +9,32 @@ use std::collections::{BTreeMap, VecDeque};
 /// The state machine's writes, which complete in order.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    sealed: u64,
+    /// The number of writes issued so far.
+    issued: u64,
     staged: BTreeMap<TopicPartition, ReplicaWrite>,
-    outstanding: VecDeque<(WriteId, Vec<TopicPartition>)>,
+    /// The writes that are issued but not synced, oldest first.
+    outstanding: VecDeque<Outstanding>,
     synced: Option<WriteId>,
-    answers: BTreeMap<WriteId, Vec<(RequestId, ReplicateReply)>>,
+    /// The responses to leaders that wait for each write.
+    responses: BTreeMap<WriteId, Vec<(RequestId, ReplicateReply)>>,
+}
+
+#[derive(Debug)]
+struct Outstanding {
+    id: WriteId,
+    partitions: Vec<TopicPartition>,
 }
 
 impl Writes {
     /// Returns the id of the write that will contain the currently staged changes.
     pub(super) fn id(&self) -> WriteId {
-        WriteId(self.sealed)
+        WriteId(self.issued)
     }
 
     /// Returns a partition's staged change for the caller to extend. The log bounds are filled in
     /// when the write is issued.
     pub(super) fn stage(&mut self, partition: TopicPartition, log: &mut Log) -> &mut ReplicaWrite {
-        log.touch(WriteId(self.sealed));
+        log.touch(self.id());
         self.staged
             .entry(partition)
             .or_insert_with(|| blank(partition))
@@ -33,13 +42,11 @@ impl Writes {
 
     /// Stages the deletion of all of a partition's data.
     pub(super) fn stage_delete(&mut self, partition: TopicPartition) {
-        self.staged.insert(
-            partition,
-            ReplicaWrite {
-                delete: true,
-                ..blank(partition)
-            },
-        );
+        let deletion = ReplicaWrite {
+            delete: true,
+            ..blank(partition)
+        };
+        self.staged.insert(partition, deletion);
     }
 
     pub(super) fn staged_partitions(&self) -> impl Iterator<Item = TopicPartition> {
@@ -56,7 +63,7 @@ impl Writes {
 
     /// Holds a response until the write is synced.
     pub(super) fn answer_after(&mut self, id: WriteId, request: RequestId, reply: ReplicateReply) {
-        self.answers.entry(id).or_default().push((request, reply));
+        self.responses.entry(id).or_default().push((request, reply));
     }
 
     /// Returns whether a write is synced.
@@ -91,31 +98,39 @@ impl Replicas {
         if self.writes.staged.is_empty() {
             return;
         }
+
+        // Evictions may stage further changes, which belong to this write.
         self.expire_producers();
         let id = self.writes.id();
-        self.writes.sealed += 1;
+        self.writes.issued += 1;
+
         let mut staged = std::mem::take(&mut self.writes.staged);
         for (partition, write) in &mut staged {
             let Some(replica) = self.replicas.get_mut(partition).filter(|_| !write.delete) else {
                 continue;
             };
+
             let log = &mut replica.log;
             write.resolved = log.producers.transactions.take_resolved();
             write.leader_epoch = log.leader_epoch;
             write.log_start = log.start;
             write.log_end = log.end;
             write.high_watermark = log.high_watermark;
+
             log.high_watermark_written = log.high_watermark;
             self.moved.remove(partition);
         }
+
         // The removed receipts are attached to the last partition's change, so that the store
         // removes them only after it has added all new receipts.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
+
+        let partitions = staged.keys().copied().collect();
         self.writes
             .outstanding
-            .push_back((id, staged.keys().copied().collect()));
+            .push_back(Outstanding { id, partitions });
         self.out.writes.push(Action::Write {
             id,
             writes: staged.into_values().collect(),
@@ -125,32 +140,26 @@ impl Replicas {
     /// Handles the notification that a write and all earlier writes are synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
-        while let Some((done, partitions)) = self
-            .writes
-            .outstanding
-            .pop_front_if(|(done, _)| *done <= id)
-        {
-            for partition in partitions {
+
+        // A leader's own sync may advance its high watermark, so the partitions must be settled.
+        while let Some(write) = self.writes.outstanding.pop_front_if(|write| write.id <= id) {
+            for partition in write.partitions {
                 let Some(replica) = self.replicas.get_mut(&partition) else {
                     continue;
                 };
-                replica.log.written(done);
+                replica.log.written(write.id);
                 self.seen.insert(partition);
                 self.touched.insert(partition);
             }
         }
-        while let Some(first) = self
-            .writes
-            .answers
-            .first_entry()
-            .filter(|first| *first.key() <= id)
+
+        // Only now may a follower acknowledge these records to their leader.
+        while let Some(oldest) = self.writes.responses.first_entry()
+            && *oldest.key() <= id
         {
-            let answers = first.remove();
-            self.out.rest.extend(
-                answers
-                    .into_iter()
-                    .map(|(id, reply)| Action::Answer { id, reply }),
-            );
+            let responses = oldest.remove().into_iter();
+            let actions = responses.map(|(id, reply)| Action::Answer { id, reply });
+            self.out.rest.extend(actions);
         }
     }
 }

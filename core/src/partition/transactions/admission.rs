@@ -2,7 +2,7 @@
 
 use crate::partition::AppendError::{NotInTransaction, ProducerFenced};
 use crate::partition::log::Log;
-use crate::partition::producers::Verdict;
+use crate::partition::producers::{Original, Verdict};
 use crate::record::transaction::{Part, ProducerEpoch, TransactionNumber};
 use crate::record::{Batch, Producer};
 use crate::rules::{Rules, Weakening};
@@ -37,16 +37,20 @@ impl Log {
 
     fn judge_records(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
         let is_checked = !rules.without(Weakening::UnverifiedTransactions);
-        let last_marker = self
-            .producers
-            .last(Producer::markers_id(producer.id))
-            .filter(|_| is_checked);
-        let last_marker = last_marker.map(|marker| marker.producer);
-        if let Some(Producer { epoch, .. }) =
-            last_marker.filter(|marker| marker.epoch > producer.epoch)
+
+        // A marker with a higher epoch fences the producer's earlier epochs (X3).
+        let last_marker = self.producers.last(Producer::markers_id(producer.id));
+        let last_marker = last_marker
+            .filter(|_| is_checked)
+            .map(|marker| marker.producer);
+        if let Some(Producer { epoch, .. }) = last_marker
+            && epoch > producer.epoch
         {
             return Verdict::Refused(ProducerFenced { epoch });
         }
+
+        // Only the first batch of a transaction must carry its number. A marker's sequence is the
+        // number of the transaction that it ended.
         let has_not_ended = |number: TransactionNumber| {
             last_marker
                 .is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))
@@ -57,6 +61,7 @@ impl Log {
             }
             None => batch.verified_for().is_some_and(has_not_ended),
         };
+
         match self.judge_sequence(batch, rules) {
             Verdict::New if is_checked && !belongs => Verdict::Refused(NotInTransaction),
             verdict => verdict,
@@ -64,11 +69,9 @@ impl Log {
     }
 
     fn judge_marker(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
-        let open = self
-            .producers
-            .transactions
-            .open(producer.id)
-            .map(|open| open.producer);
+        let open = self.producers.transactions.open(producer.id);
+        let open = open.map(|open| open.producer);
+
         let Some(numbered) = batch.producer() else {
             return if open == Some(producer) {
                 Verdict::New
@@ -76,23 +79,28 @@ impl Log {
                 Verdict::Refused(NotInTransaction)
             };
         };
+
         if rules.without(Weakening::RepeatedMarkers) {
             return Verdict::New;
         }
+
+        // A coordinator repeats a marker until every partition has it. A repetition must not end
+        // the producer's next transaction.
         let number = TransactionNumber(numbered.first_sequence);
-        let last = self.producers.last(numbered.id);
-        match (
-            last.filter(|last| !number.is_after(TransactionNumber(last.producer.first_sequence))),
-            open,
-        ) {
-            (Some(last), _) => Verdict::Held {
+        if let Some(last) = self.producers.last(numbered.id)
+            && !number.is_after(TransactionNumber(last.producer.first_sequence))
+        {
+            return Verdict::Duplicate(Original {
                 base_offset: last.base_offset,
                 timestamp_ms: last.timestamp_ms,
-            },
-            (None, Some(ProducerEpoch { epoch, .. })) if epoch > producer.epoch => {
+            });
+        }
+
+        match open {
+            Some(ProducerEpoch { epoch, .. }) if epoch > producer.epoch => {
                 Verdict::Refused(ProducerFenced { epoch })
             }
-            (None, _) => Verdict::New,
+            Some(_) | None => Verdict::New,
         }
     }
 }
