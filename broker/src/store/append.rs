@@ -53,20 +53,25 @@ impl Appender {
         mut register: impl FnMut() -> Result<i64, StoreError>,
     ) -> Result<(), StoreError> {
         let bytes_max = shared.tuning.segment_bytes;
+
+        // Dropping a segment closes it.
         self.open
             .retain(|_, segment| segment.usage.bytes < bytes_max);
-        for (topic, _) in topics.iter().filter(|(_, is_busy)| **is_busy) {
-            if !self.open.contains_key(&Some(*topic)) && self.make_space(topics, bytes_max) {
-                self.open
-                    .insert(Some(*topic), OpenSegment::create(shared, register()?)?);
+
+        for (&topic, &is_busy) in topics {
+            let needs_own = is_busy && !self.open.contains_key(&Some(topic));
+            if needs_own && self.make_space(topics, bytes_max) {
+                let segment = OpenSegment::create(shared, register()?)?;
+                self.open.insert(Some(topic), segment);
             }
         }
+
         let needs_shared = topics
             .keys()
             .any(|topic| !self.open.contains_key(&Some(*topic)));
         if needs_shared && !self.open.contains_key(&None) {
-            self.open
-                .insert(None, OpenSegment::create(shared, register()?)?);
+            let segment = OpenSegment::create(shared, register()?)?;
+            self.open.insert(None, segment);
         }
         Ok(())
     }
@@ -75,12 +80,15 @@ impl Appender {
     /// that is necessary. A segment that is both small and in use is never closed, because with
     /// many busy topics each append would then create a file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
-        if self.open.keys().flatten().count() < OWNERS_MAX {
+        let owners = self.open.keys().flatten().count();
+        if owners < OWNERS_MAX {
             return true;
         }
+
         let closable = self.open.iter().filter(|(owner, segment)| {
-            owner.is_some_and(|topic| !needed.contains_key(&topic))
-                && (segment.usage.bytes >= bytes_max / 8 || segment.used.elapsed() >= IDLE)
+            let is_unneeded = owner.is_some_and(|topic| !needed.contains_key(&topic));
+            let is_large = segment.usage.bytes >= bytes_max / 8;
+            is_unneeded && (is_large || segment.used.elapsed() >= IDLE)
         });
         let oldest = closable
             .min_by_key(|(_, segment)| segment.used)
@@ -100,46 +108,51 @@ impl Appender {
         runs: &[Run<'_>],
     ) -> Result<Appended, StoreError> {
         let mut by_owner = BTreeMap::<_, Vec<usize>>::new();
-        for (index, run) in runs
-            .iter()
-            .enumerate()
-            .filter(|(_, run)| !run.rows.is_empty())
-        {
-            let owner =
-                Some(run.partition.topic).filter(|topic| self.open.contains_key(&Some(*topic)));
+        for (index, run) in runs.iter().enumerate() {
+            if run.rows.is_empty() {
+                continue;
+            }
+            let topic = run.partition.topic;
+            let owner = self.open.contains_key(&Some(topic)).then_some(topic);
             by_owner.entry(owner).or_default().push(index);
         }
+
         let mut appended = Appended {
             extents: vec![Vec::new(); runs.len()],
             usage: Vec::new(),
         };
         for (owner, indices) in by_owner {
+            // The segment is put back only after its commit, so any error closes it.
             let mut segment = self.open.remove(&owner).expect("the topics were prepared");
             let id = segment.usage.segment;
+
             let written = shared.segments.with(id, |sql| {
                 let transaction = sql.unchecked_transaction()?;
                 for index in indices {
-                    segment.introduce(sql, names, &runs[index])?;
+                    let run = &runs[index];
+                    segment.register_replica(sql, names, run)?;
                     appended.extents[index] =
-                        segment.insert(sql, &runs[index], shared.tuning.extent_bytes())?;
+                        segment.insert(sql, run, shared.tuning.extent_bytes())?;
                 }
+
                 let pages = sql
                     .prepare_cached("PRAGMA page_count")?
                     .query_row([], |row| unsigned(row, 0))?;
                 segment.usage.file_bytes = pages * schema::SEGMENT_PAGE_BYTES;
                 transaction.commit()
             });
-            match written {
-                Err(error)
-                    if is_corruption(&error)
-                        || shared.segments.is_missing(id)
-                        || error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) =>
-                {
-                    shared.suspect_segment(names, id)?;
-                    return Err(StoreError::CorruptSegment(id, error));
+
+            if let Err(error) = written {
+                let is_corrupt = is_corruption(&error)
+                    || shared.segments.is_missing(id)
+                    || error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation);
+                if !is_corrupt {
+                    return Err(error.into());
                 }
-                other => other?,
+                shared.suspect_segment(names, id)?;
+                return Err(StoreError::CorruptSegment(id, error));
             }
+
             segment.used = Instant::now();
             appended.usage.push(segment.usage.clone());
             self.open.insert(owner, segment);
@@ -179,8 +192,10 @@ impl OpenSegment {
         let connection =
             schema::create_segment(&segments.paths.segment(id), id, segments.storage_id)?;
         segments.create_journal(id)?;
+
         let file = segments.file(id);
         *file.lock() = Some(connection);
+
         let usage = Usage {
             segment: id,
             ..Usage::default()
@@ -195,31 +210,37 @@ impl OpenSegment {
     }
 
     /// Adds a replica and its topic name to the segment's table `part`, for the segment's views.
-    fn introduce(
+    fn register_replica(
         &mut self,
         sql: &Connection,
         names: &Connection,
         run: &Run<'_>,
     ) -> rusqlite::Result<()> {
-        if self.parts.insert(run.part) {
-            let topic = run.partition.topic.0;
-            let name: Option<String> = names
-                .prepare_cached("SELECT name FROM topic_name WHERE topic_id = ?1")?
-                .query_row([topic.as_bytes()], |row| Ok(row.get(0).ok()))
-                .optional()?
-                .flatten();
-            let name = name.unwrap_or_else(|| topic.to_string());
-            sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?
-                .execute(params![
-                    run.part,
-                    topic.as_bytes(),
-                    run.partition.partition,
-                    name
-                ])?;
+        let is_new = self.parts.insert(run.part);
+        if !is_new {
+            return Ok(());
         }
+
+        let topic = run.partition.topic.0;
+        let name: Option<String> = names
+            .prepare_cached("SELECT name FROM topic_name WHERE topic_id = ?1")?
+            .query_row([topic.as_bytes()], |row| Ok(row.get(0).ok()))
+            .optional()?
+            .flatten();
+        let name = name.unwrap_or_else(|| topic.to_string());
+
+        sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?
+            .execute(params![
+                run.part,
+                topic.as_bytes(),
+                run.partition.partition,
+                name
+            ])?;
         Ok(())
     }
 
+    /// Inserts the batches of a run, and returns the extents that cover them. Consecutive batches
+    /// share an extent up to `extent_bytes`.
     fn insert(
         &mut self,
         sql: &Connection,
@@ -229,15 +250,9 @@ impl OpenSegment {
         let mut insert =
             sql.prepare_cached("INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
         let mut extents = Vec::<Extent>::new();
-        for &Row {
-            header,
-            producer_ts,
-            flags,
-            seal,
-            bytes,
-            ref data,
-        } in run.rows.iter().copied()
-        {
+
+        for row in &run.rows {
+            let header = row.header;
             insert.execute(params![
                 self.next_row,
                 run.part,
@@ -247,37 +262,35 @@ impl OpenSegment {
                 header.base_ts,
                 header.max_ts,
                 header.crc,
-                flags,
-                seal,
-                &data[..],
+                row.flags,
+                row.seal,
+                &row.data[..],
             ])?;
+
             let new = Extent {
                 part: run.part,
                 start: header.base,
                 end: header.end(),
                 segment: self.usage.segment,
                 first_row: self.next_row,
-                bytes,
+                bytes: row.bytes,
                 min_ts: header.base_ts,
                 max_ts: header.max_ts,
-                producer_ts,
+                producer_ts: row.producer_ts,
             };
-            match extents
-                .last_mut()
-                .filter(|last| last.end == new.start && last.bytes + bytes <= extent_bytes)
-            {
-                Some(last) => extend(last, &new),
-                None => extents.push(new),
+            match extents.last_mut() {
+                Some(last) if last.end == new.start && last.bytes + new.bytes <= extent_bytes => {
+                    extend(last, &new);
+                }
+                Some(_) | None => extents.push(new),
             }
+
             self.next_row += i64::from(header.count);
-            self.usage.bytes += bytes;
+            self.usage.bytes += row.bytes;
         }
-        self.usage.seals.extend(
-            run.rows
-                .iter()
-                .map(|row| row.seal.unwrap_or(PLAINTEXT))
-                .collect::<BTreeSet<_>>(),
-        );
+
+        let seals = run.rows.iter().map(|row| row.seal.unwrap_or(PLAINTEXT));
+        self.usage.seals.extend(seals.collect::<BTreeSet<_>>());
         Ok(extents)
     }
 }

@@ -84,14 +84,19 @@ impl Committer {
     ) -> Result<T, StoreError> {
         let shared = Arc::clone(&self.shared);
         shared.corruption.check_catalog()?;
+
         let changes_before = self.connection.total_changes();
         let sql = self
             .connection
             .transaction_with_behavior(TransactionBehavior::Immediate)?;
+
         let logs = shared.logs();
         let mut transaction = Transaction::new(&sql, &shared, &logs, self.head, self.next_part);
         let result = work(&mut transaction, &mut self.direct)?;
-        let changes = transaction.finish(sql.total_changes() != changes_before)?;
+        let has_written = sql.total_changes() != changes_before;
+        let changes = transaction.finish(has_written)?;
+
+        // Release the read lock on the logs, which `apply_changes` locks for writing.
         let Transaction {
             head,
             next_part,
@@ -100,67 +105,88 @@ impl Committer {
         } = transaction;
         drop(transaction);
         drop(logs);
-        let (began, is_synced) = (Instant::now(), sql.total_changes() != changes_before);
-        shared
-            .truncations
-            .fetch_add(truncates.into(), Ordering::SeqCst);
+
+        let started = Instant::now();
+        // A transaction that changed nothing is committed without a sync.
+        let is_synced = sql.total_changes() != changes_before;
+
+        // The count of truncations is odd while the file and the logs in memory may disagree. That
+        // lets readers detect a truncation during their read.
+        let truncations = &shared.truncations;
+        truncations.fetch_add(truncates.into(), Ordering::SeqCst);
         let committed = sql.commit();
         if committed.is_ok() {
             if is_synced {
-                let slower = self.sync_time + self.sync_time / 64 + Duration::from_micros(1);
-                self.sync_time = began.elapsed().min(slower);
+                self.record_sync_time(started.elapsed());
             }
-            if self.head.has_frozen() && !head.has_frozen() {
-                self.dead.retain(|row| table_of(row.id) == head.active);
-            }
-            self.keeper.count(
-                head.bytes
-                    .iter()
-                    .sum::<u64>()
-                    .saturating_sub(self.head.bytes.iter().sum()),
-            );
-            (self.head, self.next_part) = (head, next_part);
-            self.settle(changes);
+            self.replace_head(head);
+            self.next_part = next_part;
+            self.apply_changes(changes);
         }
-        shared
-            .truncations
-            .fetch_add(truncates.into(), Ordering::SeqCst);
+        truncations.fetch_add(truncates.into(), Ordering::SeqCst);
+
         committed?;
         Ok(result)
     }
 
-    fn settle(&mut self, changes: Vec<(TopicPartition, Option<Change>)>) {
+    /// Follows a faster commit at once, but slower ones only gradually, so that a few large commits
+    /// do not count as a slow disk.
+    fn record_sync_time(&mut self, elapsed: Duration) {
+        let slightly_slower = self.sync_time + self.sync_time / 64 + Duration::from_micros(1);
+        self.sync_time = elapsed.min(slightly_slower);
+    }
+
+    /// Adopts the state of the head that was just committed.
+    fn replace_head(&mut self, head: Head) {
+        // Emptying the frozen table has deleted its dead rows too.
+        if self.head.has_frozen() && !head.has_frozen() {
+            self.dead.retain(|row| table_of(row.id) == head.active);
+        }
+
+        let added_bytes = head.total_bytes().saturating_sub(self.head.total_bytes());
+        self.keeper.count(added_bytes);
+        self.head = head;
+    }
+
+    /// Applies committed changes to the logs in memory, where readers see them. `None` deletes a
+    /// log.
+    fn apply_changes(&mut self, changes: Vec<(TopicPartition, Option<Change>)>) {
         let mut logs = self.shared.logs_mut();
-        let dead = |stored: &Arc<HeadRow>| stored.dead();
+
         for (partition, change) in changes {
-            let id = change.as_ref().map(|change| change.part.id);
-            if let Some(old) = logs.get(&partition).filter(|old| Some(old.part.id) != id) {
-                self.dead.extend(old.rows.iter().map(dead));
+            // A log that was deleted or reset no longer has its id, and its rows are dead.
+            let new_id = change.as_ref().map(|change| change.part.id);
+            if let Some(old) = logs.get(&partition)
+                && Some(old.part.id) != new_id
+            {
+                self.dead
+                    .extend(old.rows.iter().map(|stored| stored.dead()));
                 logs.remove(&partition);
             }
             let Some(Change { part, skip, added }) = change else {
                 continue;
             };
+
             let log: &mut Log = logs.entry(partition).or_default();
-            log.head_bytes -= log
-                .rows
-                .drain(..skip)
-                .map(|stored| stored.row.bytes)
-                .sum::<u64>();
+            for removed in log.rows.drain(..skip) {
+                log.head_bytes -= removed.row.bytes;
+            }
             log.head_bytes += added.iter().map(|stored| stored.row.bytes).sum::<u64>();
             log.rows.extend(added);
-            while let Some(first) = log
-                .rows
-                .pop_front_if(|first| first.row.header.end() <= part.log_start)
-            {
-                log.head_bytes -= first.row.bytes;
-                self.dead.push(dead(&first));
+
+            let is_trimmed = |first: &mut Arc<HeadRow>| first.row.header.end() <= part.log_start;
+            while let Some(trimmed) = log.rows.pop_front_if(is_trimmed) {
+                log.head_bytes -= trimmed.row.bytes;
+                self.dead.push(trimmed.dead());
             }
             if log.rows.capacity() > 4 * log.rows.len() + 64 {
                 log.rows.shrink_to(2 * log.rows.len());
             }
+
             // New extents may begin with batches that were trimmed while they were in the head.
-            if part.bytes > 0 && (part.log_start > log.part.log_start || log.part.bytes == 0) {
+            let has_start_moved = part.log_start > log.part.log_start;
+            let had_no_extents = log.part.bytes == 0;
+            if part.bytes > 0 && (has_start_moved || had_no_extents) {
                 self.trimmed.insert(partition);
             }
             if part.is_unsaved {
@@ -174,6 +200,7 @@ impl Committer {
     /// transaction's outcome has been reported to its callers.
     pub(super) fn after_commit(&mut self) -> Result<(), StoreError> {
         self.keeper.after_commit(&self.connection)?;
+
         self.commits += 1;
         if self.commits % REUSABLE_EVERY == 1 {
             self.measure_reusable()
@@ -213,13 +240,12 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(committer: Committer) -> Self {
-        let head_bytes = AtomicU64::new(committer.head.bytes.iter().sum());
-        let (is_flush_blocked, is_stopping) = Default::default();
+        let head_bytes = AtomicU64::new(committer.head.total_bytes());
         Self {
             committer: Mutex::new(Some(committer)),
             head_bytes,
-            is_flush_blocked,
-            is_stopping,
+            is_flush_blocked: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         }
     }
 
@@ -233,12 +259,15 @@ impl Turns {
         work: impl FnOnce(&mut Committer) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let mut slot = self.committer.blocking_lock();
+
         // Take the committer out of the slot, so that a panic also prevents further commits.
         let mut committer = slot.take().ok_or(StoreError::Closed)?;
         let result = work(&mut committer);
-        if result.as_ref().err().is_none_or(StoreError::is_passing) {
+
+        let is_usable = result.as_ref().err().is_none_or(StoreError::is_passing);
+        if is_usable {
             self.head_bytes
-                .store(committer.head.bytes.iter().sum(), Ordering::Relaxed);
+                .store(committer.head.total_bytes(), Ordering::Relaxed);
             *slot = Some(committer);
         }
         result
@@ -251,7 +280,8 @@ impl Turns {
     ) -> Result<T, StoreError> {
         self.with(|committer| {
             let result = committer.transact(|transaction, _| work(transaction))?;
-            committer.after_commit().map(|()| result)
+            committer.after_commit()?;
+            Ok(result)
         })
     }
 

@@ -59,6 +59,7 @@ impl HeadRow {
             ValueRef::Blob(&producers),
         ];
         let hash = digest::hash(numbers.map(ValueRef::Integer).into_iter().chain(others));
+
         Self {
             id,
             row,
@@ -110,6 +111,7 @@ impl Head {
         let volume = "SELECT head, coalesce(next_head_id, 0), coalesce(digest, 0) FROM volume";
         let (active, next_id, saved): (i64, i64, i64) =
             sql.query_row(volume, [], |row| row.try_into())?;
+
         let mut head = Self {
             active: table_of(active),
             next_id,
@@ -123,25 +125,31 @@ impl Head {
             );
             let mut statement = sql.prepare(&format!("SELECT {columns} FROM head_{table}"))?;
             let mut rows = statement.query([])?;
+
             while let Some(stored) = rows.next()? {
-                let (id, part) = (stored.get(10)?, stored.get(11)?);
+                let id = stored.get(10)?;
+                let part = stored.get(11)?;
                 if table_of(id) != table {
                     return Err(corrupt(format!(
                         "row {id} does not belong in the table head_{table}"
                     )));
                 }
+
+                // The newest commit stored its digest in its last row, which has the highest id.
                 if id >= head.next_id {
                     head.next_id = (id | 1).saturating_add(1);
                     newest_digest = stored.get(14)?;
                 }
 
                 let row = Row::read(unsigned(stored, 0)?, stored.get(12)?, stored)?;
-                let row = HeadRow::new(id, part, row, stored.get::<_, Vec<u8>>(13)?.into());
+                let producers: Vec<u8> = stored.get(13)?;
+                let row = HeadRow::new(id, part, row, producers.into());
                 head.bytes[table] += row.weight();
                 head.digests[table] ^= row.hash;
                 found(part, row);
             }
         }
+
         Ok((head, newest_digest ^ head.digest()))
     }
 
@@ -166,7 +174,13 @@ impl Head {
         let transaction = sql.unchecked_transaction()?;
         let result = change(sql)?;
         self.save_digest(sql, digest::tracked(sql)?)?;
-        transaction.commit().map(|()| result)
+        transaction.commit()?;
+        Ok(result)
+    }
+
+    /// Returns the total weight of both tables.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.bytes.iter().sum()
     }
 
     /// Returns whether the inactive table is waiting to be flushed.
@@ -193,6 +207,7 @@ impl Head {
             "INSERT INTO head_0 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             "INSERT INTO head_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         ];
+
         self.digests[new.table()] ^= new.hash;
         let digest = if is_last {
             Some(digest::tracked(sql)? ^ self.digest())
@@ -224,23 +239,23 @@ impl Head {
             &data[..],
             digest,
         ])?;
+
         self.bytes[new.table()] += new.weight();
         Ok(())
     }
 
     /// Deletes a row, if it was inserted.
-    pub(super) fn delete(
-        &mut self,
-        sql: &Connection,
-        DeadRow { id, weight, hash }: DeadRow,
-    ) -> rusqlite::Result<()> {
+    pub(super) fn delete(&mut self, sql: &Connection, row: DeadRow) -> rusqlite::Result<()> {
         const DELETES: [&str; 2] = [
             "DELETE FROM head_0 WHERE id = ?1",
             "DELETE FROM head_1 WHERE id = ?1",
         ];
-        if sql.prepare_cached(DELETES[table_of(id)])?.execute([id])? > 0 {
-            self.bytes[table_of(id)] -= weight;
-            self.digests[table_of(id)] ^= hash;
+
+        let table = table_of(row.id);
+        let deleted = sql.prepare_cached(DELETES[table])?.execute([row.id])?;
+        if deleted > 0 {
+            self.bytes[table] -= row.weight;
+            self.digests[table] ^= row.hash;
         }
         Ok(())
     }
@@ -248,8 +263,8 @@ impl Head {
     /// Directs new batches to the other table, which must be empty.
     pub(super) fn freeze(&mut self, sql: &Connection) -> rusqlite::Result<()> {
         self.active = 1 - self.active;
-        sql.execute("UPDATE volume SET head = ?1", [self.active == 1])
-            .map(drop)
+        sql.execute("UPDATE volume SET head = ?1", [self.active == 1])?;
+        Ok(())
     }
 
     /// Empties the inactive table. With `overwrites`, also erases its content from the pages, at
@@ -259,12 +274,15 @@ impl Head {
         sql: &Connection,
         overwrites: bool,
     ) -> rusqlite::Result<()> {
-        self.bytes[1 - self.active] = 0;
-        self.digests[1 - self.active] = 0;
+        let frozen = 1 - self.active;
+        self.bytes[frozen] = 0;
+        self.digests[frozen] = 0;
+
+        // The setting belongs to the connection, so reset it even if the deletion fails.
         sql.pragma_update(None, "secure_delete", overwrites)?;
-        let cleared = sql.execute(&format!("DELETE FROM head_{}", 1 - self.active), []);
-        sql.pragma_update(None, "secure_delete", false)
-            .and(cleared.map(drop))
+        let cleared = sql.execute(&format!("DELETE FROM head_{frozen}"), []);
+        sql.pragma_update(None, "secure_delete", false)?;
+        cleared.map(drop)
     }
 }
 

@@ -54,7 +54,8 @@ impl Draft<'_> {
     /// `added`.
     pub(super) fn take_rows(&mut self) -> Vec<Arc<HeadRow>> {
         let rows = self.rows().cloned().collect();
-        (self.skip, self.added) = (self.old.len(), Vec::new());
+        self.skip = self.old.len();
+        self.added = Vec::new();
         rows
     }
 
@@ -66,12 +67,13 @@ impl Draft<'_> {
 
     /// Updates the replica's row in the table `part`, and its stored producer state.
     pub(super) fn save(&mut self, sql: &Connection) -> rusqlite::Result<()> {
-        let unsaved = self
-            .rows()
-            .rev()
-            .take_while(|stored| stored.row.header.base >= self.part.saved_end);
-        let unsaved: Vec<&HeadRow> = unsaved.map(|stored| &**stored).collect();
-        Update::of(unsaved.into_iter().rev()).write(sql, self.part.id)?;
+        let newest_first = self.rows().rev().map(|stored| &**stored);
+        let unsaved: Vec<&HeadRow> = newest_first
+            .take_while(|stored| stored.row.header.base >= self.part.saved_end)
+            .collect();
+
+        let producers = Update::of(unsaved.into_iter().rev());
+        producers.write(sql, self.part.id)?;
         parts::save(sql, self.partition, &mut self.part)
     }
 
@@ -92,6 +94,21 @@ impl Draft<'_> {
         }
         Ok(())
     }
+
+    fn into_change(self) -> Change {
+        Change {
+            part: self.part,
+            skip: self.skip,
+            added: self.added,
+        }
+    }
+}
+
+/// The rows of one log that move from the head into a segment.
+struct MovedRows {
+    partition: TopicPartition,
+    part: i64,
+    rows: Vec<Arc<HeadRow>>,
 }
 
 pub(super) struct Transaction<'a> {
@@ -116,14 +133,13 @@ impl<'a> Transaction<'a> {
         head: Head,
         next_part: i64,
     ) -> Self {
-        let (drafts, first_new_id) = (BTreeMap::new(), head.next_id);
         Self {
             sql,
             shared,
             logs,
-            drafts,
+            drafts: BTreeMap::new(),
             head,
-            first_new_id,
+            first_new_id: head.next_id,
             next_part,
             truncates: false,
         }
@@ -132,15 +148,17 @@ impl<'a> Transaction<'a> {
     /// Takes the draft of a stored log. Unless an error occurs, the caller must return the draft
     /// with `put`. Otherwise all changes to the log are lost.
     pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
-        self.drafts.remove(&partition).unwrap_or_else(|| {
-            let log = self.logs.get(&partition)?;
-            Some(Draft {
-                partition,
-                part: log.part,
-                old: &log.rows,
-                skip: 0,
-                added: Vec::new(),
-            })
+        if let Some(draft) = self.drafts.remove(&partition) {
+            return draft;
+        }
+
+        let log = self.logs.get(&partition)?;
+        Some(Draft {
+            partition,
+            part: log.part,
+            old: &log.rows,
+            skip: 0,
+            added: Vec::new(),
         })
     }
 
@@ -158,6 +176,7 @@ impl<'a> Transaction<'a> {
     ) -> Result<bool, StoreError> {
         let mut draft = self.take(partition);
         let mut is_edited = false;
+
         if let Some(draft) = draft.as_mut().filter(|draft| draft.part.id == part) {
             // Save first, while the head rows that hold the producer changes still exist.
             if draft.part.is_unsaved {
@@ -168,6 +187,7 @@ impl<'a> Transaction<'a> {
                 draft.save(self.sql)?;
             }
         }
+
         self.put(partition, draft);
         Ok(is_edited)
     }
@@ -177,18 +197,21 @@ impl<'a> Transaction<'a> {
         &mut self,
         others: impl Iterator<Item = TopicPartition>,
     ) -> rusqlite::Result<()> {
+        // Taking a log and putting it back gives it a draft.
         for partition in others {
             let draft = self.take(partition);
             self.put(partition, draft);
         }
-        let mut behind = self
-            .drafts
-            .values_mut()
-            .flatten()
-            .filter(|draft| draft.part.is_unsaved);
-        behind.try_for_each(|draft| draft.save(self.sql))
+
+        for draft in self.drafts.values_mut().flatten() {
+            if draft.part.is_unsaved {
+                draft.save(self.sql)?;
+            }
+        }
+        Ok(())
     }
 
+    /// Deletes a row from the head. A new row needs no deletion, because it is not inserted yet.
     pub(super) fn delete_row(&mut self, stored: &HeadRow) -> rusqlite::Result<()> {
         if stored.id < self.first_new_id {
             self.head.delete(self.sql, stored.dead())?;
@@ -211,26 +234,38 @@ impl<'a> Transaction<'a> {
                 .last()
                 .is_some_and(|last| last.id >= self.first_new_id);
             if has_new && topics.contains_key(&draft.partition.topic) {
+                // Save first, while the head rows that hold the producer changes still exist.
                 draft.save(self.sql)?;
-                moved.push((draft.partition, draft.part.id, draft.take_rows()));
+                moved.push(MovedRows {
+                    partition: draft.partition,
+                    part: draft.part.id,
+                    rows: draft.take_rows(),
+                });
             }
         }
-        let runs = moved.iter().map(|(partition, part, rows)| Run {
-            partition: *partition,
-            part: *part,
-            rows: rows.iter().map(|stored| &stored.row).collect(),
+
+        // The segments are synced here, before the catalog names their new extents.
+        let runs = moved.iter().map(|log| Run {
+            partition: log.partition,
+            part: log.part,
+            rows: log.rows.iter().map(|stored| &stored.row).collect(),
         });
         let appended = appender.append(self.shared, self.sql, &runs.collect::<Vec<_>>())?;
-        for ((partition, part, rows), extents) in moved.iter().zip(&appended.extents) {
-            rows.iter().try_for_each(|stored| self.delete_row(stored))?;
-            self.edit(*partition, *part, |this, draft| {
-                Ok(draft.swap(this.sql, &[], extents).map(|()| true)?)
+
+        for (log, extents) in moved.iter().zip(&appended.extents) {
+            for stored in &log.rows {
+                self.delete_row(stored)?;
+            }
+            self.edit(log.partition, log.part, |transaction, draft| {
+                draft.swap(transaction.sql, &[], extents)?;
+                Ok(true)
             })?;
         }
-        Ok(appended
-            .usage
-            .iter()
-            .try_for_each(|usage| catalog::record(self.sql, usage))?)
+
+        for usage in &appended.usage {
+            catalog::record(self.sql, usage)?;
+        }
+        Ok(())
     }
 
     /// Inserts the new head rows in id order, so that SQLite appends them. Stores the file's digest
@@ -240,29 +275,29 @@ impl<'a> Transaction<'a> {
         has_written: bool,
     ) -> rusqlite::Result<Vec<(TopicPartition, Option<Change>)>> {
         let drafts = std::mem::take(&mut self.drafts);
-        let rows = drafts
+
+        let added_rows = drafts
             .values()
             .flatten()
             .flat_map(|draft| draft.added.iter().map(|row| (draft.part.id, row)));
-        let mut new: Vec<_> = rows
+        let mut new_rows: Vec<_> = added_rows
             .filter(|(_, row)| row.id >= self.first_new_id)
             .collect();
-        new.sort_unstable_by_key(|(_, row)| row.id);
-        for (index, (part, row)) in new.iter().enumerate() {
-            self.head
-                .insert(self.sql, *part, row, index + 1 == new.len())?;
+        new_rows.sort_unstable_by_key(|(_, row)| row.id);
+
+        // The last new row carries the digest. Without one, the digest is stored separately.
+        for (index, (part, row)) in new_rows.iter().enumerate() {
+            let is_last = index + 1 == new_rows.len();
+            self.head.insert(self.sql, *part, row, is_last)?;
         }
-        if new.is_empty() && has_written {
-            self.head
-                .save_digest(self.sql, digest::tracked(self.sql)?)?;
+        if new_rows.is_empty() && has_written {
+            let other_tables = digest::tracked(self.sql)?;
+            self.head.save_digest(self.sql, other_tables)?;
         }
 
-        let change = |Draft {
-                          part, skip, added, ..
-                      }| Change { part, skip, added };
-        Ok(drafts
+        let changes = drafts
             .into_iter()
-            .map(|(partition, draft)| (partition, draft.map(change)))
-            .collect())
+            .map(|(partition, draft)| (partition, draft.map(Draft::into_change)));
+        Ok(changes.collect())
     }
 }

@@ -12,6 +12,7 @@ use pubsub_core::limits::{STORE_GROUP_BYTES_MAX, STORE_QUEUE_MAX};
 use pubsub_core::partition::WriteId;
 use rusqlite::Connection;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::Thread;
@@ -53,6 +54,13 @@ impl Job {
     }
 }
 
+/// What one commit writes to one topic.
+#[derive(Default)]
+struct TopicShare {
+    bytes: u64,
+    partitions: BTreeSet<u32>,
+}
+
 pub(super) struct Writer {
     pub(super) turns: Arc<Turns>,
     pub(super) shared: Arc<Shared>,
@@ -68,6 +76,7 @@ impl Writer {
     pub(super) fn run(&self, mut jobs: mpsc::Receiver<Job>) -> Result<(), StoreError> {
         let mut waiting = VecDeque::new();
         let mut arrived = Vec::with_capacity(STORE_QUEUE_MAX);
+
         loop {
             if waiting.is_empty() {
                 if jobs.blocking_recv_many(&mut arrived, STORE_QUEUE_MAX) == 0 {
@@ -75,15 +84,24 @@ impl Writer {
                 }
                 waiting.extend(arrived.drain(..));
             }
+
             self.await_flush();
-            let (group, began) = (take_group(&mut waiting), Instant::now());
-            with_space(|| self.turns.with(|committer| self.commit(committer, &group)))?;
-            self.count(&group, began);
-            if respond(group) {
+
+            let group = take_commit_group(&mut waiting);
+            let started = Instant::now();
+            retry_while_disk_full(|| self.turns.with(|committer| self.commit(committer, &group)))?;
+            self.record_commit_metrics(&group, started);
+
+            // Only now are the writes durable, so nobody may hear of them earlier.
+            if acknowledge(group).is_break() {
                 return Ok(());
             }
+
+            // A checkpoint may follow, which must not delay the acknowledgements.
             self.turns.with(Committer::after_commit)?;
-            if self.turns.head_bytes.load(Ordering::Relaxed) >= self.shared.tuning.head_bytes() {
+
+            let head_bytes = self.turns.head_bytes.load(Ordering::Relaxed);
+            if head_bytes >= self.shared.tuning.head_bytes() {
                 self.rewriter.unpark();
             }
         }
@@ -98,7 +116,9 @@ impl Writer {
             is_stopping,
             ..
         } = &*self.turns;
-        while head_bytes.load(Ordering::Relaxed) >= 2 * self.shared.tuning.head_bytes()
+        let head_bytes_max = 2 * self.shared.tuning.head_bytes();
+
+        while head_bytes.load(Ordering::Relaxed) >= head_bytes_max
             && !is_flush_blocked.load(Ordering::Relaxed)
             && !is_stopping.load(Ordering::Relaxed)
         {
@@ -107,6 +127,8 @@ impl Writer {
         }
     }
 
+    /// Commits a group in one transaction. Large shares go straight into segments, and the rest
+    /// into the head.
     fn commit(&self, committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {
         let direct = self.direct_topics(group, committer.sync_time);
         if !direct.is_empty() {
@@ -116,9 +138,11 @@ impl Writer {
                 head,
                 ..
             } = committer;
-            let prepared = appender.prepare(&self.shared, &direct, || {
-                Ok(head.commit(connection, catalog::register)?)
-            });
+
+            // A new segment is entered in the catalog before its file is created.
+            let register_segment = || Ok(head.commit(connection, catalog::register)?);
+            let prepared = appender.prepare(&self.shared, &direct, register_segment);
+
             match prepared.and_then(|()| commit_group(committer, group, &direct)) {
                 // Fall back to the head: another program is reading the segment, or only the head
                 // has space.
@@ -126,45 +150,53 @@ impl Writer {
                 result => return result,
             }
         }
+
         commit_group(committer, group, &BTreeMap::new())
     }
 
-    /// Returns the topics whose batches in this group bypass the head.
+    /// Returns the topics whose batches in this group bypass the head. Each maps to `true`, which
+    /// asks for a segment of its own.
     fn direct_topics(&self, group: &[Job], sync_time: Duration) -> BTreeMap<TopicId, bool> {
-        let (tuning, writes) = (self.shared.tuning, || group.iter().flat_map(Job::writes));
-        if !tuning.is_direct(writes().map(SealedWrite::bytes).sum(), 1, sync_time) {
+        let tuning = self.shared.tuning;
+        let writes = || group.iter().flat_map(Job::writes);
+
+        // If the whole group is too small, so is each topic's share of it.
+        let group_bytes = writes().map(SealedWrite::bytes).sum();
+        if !tuning.is_direct(group_bytes, 1, sync_time) {
             return BTreeMap::new();
         }
-        let mut topics = BTreeMap::<TopicId, (u64, BTreeSet<u32>)>::new();
+
+        let mut shares = BTreeMap::<TopicId, TopicShare>::new();
         for sealed in writes().filter(|sealed| !sealed.rows.is_empty()) {
-            let (bytes, partitions) = topics.entry(sealed.write.partition.topic).or_default();
-            *bytes += sealed.bytes();
-            partitions.insert(sealed.write.partition.partition);
+            let at = sealed.write.partition;
+            let share = shares.entry(at.topic).or_default();
+            share.bytes += sealed.bytes();
+            share.partitions.insert(at.partition);
         }
-        topics.retain(|_, (bytes, partitions)| {
-            tuning.is_direct(*bytes, partitions.len() as u64, sync_time)
+
+        shares.retain(|_, share| {
+            tuning.is_direct(share.bytes, share.partitions.len() as u64, sync_time)
         });
-        topics.into_keys().map(|topic| (topic, true)).collect()
+        shares.into_keys().map(|topic| (topic, true)).collect()
     }
 
-    fn count(&self, group: &[Job], began: Instant) {
-        let (counts, rows) = (
-            &self.shared.counts,
-            group
-                .iter()
-                .flat_map(Job::writes)
-                .flat_map(|sealed| &sealed.rows),
-        );
-        let (batches, records) = rows.fold((0, 0), |sum, (row, _)| {
-            (sum.0 + 1, sum.1 + u64::from(row.header.count))
-        });
+    fn record_commit_metrics(&self, group: &[Job], started: Instant) {
+        let mut batches = 0;
+        let mut records = 0;
+        for sealed in group.iter().flat_map(Job::writes) {
+            for (row, _) in &sealed.rows {
+                batches += 1;
+                records += u64::from(row.header.count);
+            }
+        }
+
+        let counts = &self.shared.counts;
         counts.commits.fetch_add(1, Ordering::Relaxed);
         counts.batches.fetch_add(batches, Ordering::Relaxed);
         counts.records.fetch_add(records, Ordering::Relaxed);
-        counts.last_commit_us.store(
-            u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
-            Ordering::Relaxed,
-        );
+
+        let commit_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        counts.last_commit_us.store(commit_us, Ordering::Relaxed);
     }
 }
 
@@ -176,38 +208,43 @@ fn commit_group(
     let saves = group
         .iter()
         .any(|job| matches!(job, Job::Save(_) | Job::Close));
-    let (mut unsaved, mut dead) = (Vec::new(), Vec::<DeadRow>::new());
+    let mut unsaved = Vec::new();
+    let mut dead = Vec::<DeadRow>::new();
     if saves {
         unsaved.extend(&committer.unsaved);
-        if committer
+
+        let is_head_busy = committer
             .flushed
-            .is_none_or(|flushed| flushed.elapsed() >= BUSY_HEAD)
-        {
+            .is_some_and(|flushed| flushed.elapsed() < BUSY_HEAD);
+        if !is_head_busy {
             dead.extend(committer.dead.iter().take(DEAD_ROWS_MAX));
         }
     }
+
     committer.transact(|transaction, appender| {
         for job in group {
             if let Job::NameTopics(names) = job {
                 name_topics(transaction.sql, names)?;
             }
             for sealed in job.writes() {
-                sealed.apply(
-                    transaction,
-                    direct.contains_key(&sealed.write.partition.topic),
-                )?;
+                let is_direct = direct.contains_key(&sealed.write.partition.topic);
+                sealed.apply(transaction, is_direct)?;
             }
         }
+
         if !direct.is_empty() {
             transaction.bypass_head(appender, direct)?;
         }
         if saves {
             transaction.save_all(unsaved.into_iter())?;
         }
-        Ok(dead
-            .iter()
-            .try_for_each(|row| transaction.head.delete(transaction.sql, *row))?)
+        for row in &dead {
+            transaction.head.delete(transaction.sql, *row)?;
+        }
+        Ok(())
     })?;
+
+    // Clear the pending work only after the commit, because a failed transaction may be retried.
     if saves {
         committer.unsaved.clear();
         let deleted: BTreeSet<_> = dead.into_iter().collect();
@@ -218,8 +255,10 @@ fn commit_group(
 
 /// Takes jobs from the front of the queue for one transaction. Always takes one job, and stops once
 /// the total size reaches `STORE_GROUP_BYTES_MAX`, which limits the growth of the write-ahead log.
-fn take_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
-    let (mut group, mut bytes) = (Vec::new(), 0);
+fn take_commit_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
+    let mut group = Vec::new();
+    let mut bytes = 0;
+
     while let Some(job) = waiting.pop_front() {
         bytes += job.writes().iter().map(SealedWrite::bytes).sum::<u64>();
         let is_last = matches!(job, Job::Close) || bytes >= STORE_GROUP_BYTES_MAX as u64;
@@ -231,25 +270,27 @@ fn take_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     group
 }
 
-/// Acknowledges the jobs of a committed group in order. Returns whether the writer must exit.
-fn respond(group: Vec<Job>) -> bool {
-    let mut ends = false;
+/// Acknowledges the jobs of a committed group in order. Breaks if the writer must exit.
+fn acknowledge(group: Vec<Job>) -> ControlFlow<()> {
+    let mut flow = ControlFlow::Continue(());
     for job in group {
         match job {
             Job::Write { id, done, .. } => done(id),
             // The caller may not be waiting.
             Job::Save(done) => drop(done.send(())),
             Job::NameTopics(_) => {}
-            Job::Close => ends = true,
+            Job::Close => flow = ControlFlow::Break(()),
         }
     }
-    ends
+    flow
 }
 
 /// Runs a transaction, and retries it after a pause while the disk is full. The retry is safe
 /// because the transaction was rolled back before anything was synced, so its outcome is known,
 /// unlike after a failed sync.
-fn with_space<T>(mut work: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn retry_while_disk_full<T>(
+    mut work: impl FnMut() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
     let started = Instant::now();
     loop {
         match work() {
@@ -291,7 +332,7 @@ mod tests {
             ))
         };
         let mut tries = 0;
-        let result = with_space(|| {
+        let result = retry_while_disk_full(|| {
             tries += 1;
             if tries < 3 {
                 Err(failure(rusqlite::ffi::SQLITE_FULL))
@@ -301,7 +342,7 @@ mod tests {
         });
         assert_eq!(result.unwrap(), 3);
         let mut tries = 0;
-        let result: Result<(), _> = with_space(|| {
+        let result: Result<(), _> = retry_while_disk_full(|| {
             tries += 1;
             Err(failure(rusqlite::ffi::SQLITE_IOERR_FSYNC))
         });
