@@ -359,14 +359,12 @@ pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
 }
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
+    let retention = args.retention.map(|limit| limit.0);
     let settings = TopicSettings {
         partitions: args.partitions,
         replication_factor: args.rf,
         min_isr: args.min_isr,
-        retention_ms: args
-            .retention
-            .map(|limit| limit.0)
-            .or(args.retention_ms.map(Some)),
+        retention_ms: retention.or(args.retention_ms.map(Some)),
         retention_bytes: args.retention_bytes.map(Some),
         compact: args.compact.then_some(true),
         max_record_bytes: args.max_record_bytes.map(Some),
@@ -374,27 +372,29 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         unclean_election: args.unclean_election.then_some(true),
         owner: args.owner.map(Some),
     };
-    let owner_id = args.owner_id.map(BrokerId);
+    let name = checked(&args.name)?;
     let request = CreateTopicRequest {
-        owner_id,
-        ..CreateTopicRequest::new(checked(&args.name)?, settings)
+        owner_id: args.owner_id.map(BrokerId),
+        ..CreateTopicRequest::new(name, settings)
     };
     let guard = Guard {
         take_ownership: args.take_ownership,
         ..Guard::default()
     };
+
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let created = admin
         .create_topic_with_options(&request, &args.options.options(), &guard)
         .await?;
+
     args.output.print(&created, |created| {
-        let done = if created.created {
+        let outcome = if created.created {
             "created topic"
         } else {
             "found existing topic"
         };
         format!(
-            "{done} {}: {} partition(s), {} replica(s), led by broker {}",
+            "{outcome} {}: {} partition(s), {} replica(s), led by broker {}",
             created.topic,
             created.partitions,
             created.replication_factor,

@@ -49,10 +49,9 @@ impl Service {
         request: CreateTopicRequest,
         deadline: Instant,
     ) -> ServiceResult<Applied> {
-        Ok(self
-            .change(cx, creation(request, None, false, "body")?, deadline)
-            .await?
-            .0)
+        let change = creation(request, None, false, "body")?;
+        let (applied, _) = self.change(cx, change, deadline).await?;
+        Ok(applied)
     }
 
     /// Applies one change, and returns an image that contains it.
@@ -69,10 +68,10 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<(Applied, Arc<Image>)> {
         let result = self.change_all(cx, &[change], deadline).await?.pop();
-        Ok((
-            result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?,
-            self.image().await?,
-        ))
+        let applied = result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?;
+
+        let image = self.image().await?;
+        Ok((applied, image))
     }
 
     /// Dry-runs a change against this broker's image, and returns the topic as it would be
@@ -90,9 +89,10 @@ impl Service {
             self.await_level(level, Instant::now() + COMMITTED_WAIT)
                 .await;
         }
+
         let image = self.image().await?;
-        control::check(&image, &command(self, &image, change).await?)
-            .map_err(|refused| refusal(&refused))
+        let command = command(self, &image, change).await?;
+        control::check(&image, &command).map_err(|refused| refusal(&refused))
     }
 
     /// Returns a topic that the caller is about to change. A missing grant is audited as `action`.
@@ -107,6 +107,7 @@ impl Service {
     ) -> ServiceResult<Topic> {
         cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name)))
             .await?;
+
         let topic = self.topic(cx, name).await?;
         if topic.name.is_internal() {
             Err(topic_not_found(name))
@@ -133,51 +134,44 @@ impl Service {
             .iter()
             .map(|change| self.permit(cx, change))
             .collect();
-        if let Some(undecided) = checked
-            .iter()
-            .filter_map(|checked| checked.as_ref().err())
-            .find(|error| is_transient(error))
-        {
+
+        // A check that could not be decided now fails the whole request, which can be retried.
+        let mut rejections = checked.iter().filter_map(|check| check.as_ref().err());
+        if let Some(undecided) = rejections.find(|error| is_transient(error)) {
             return Err(undecided.clone());
         }
-        let allowed = changes
+
+        let allowed: Vec<_> = changes
             .iter()
             .zip(&checked)
-            .filter(|(_, checked)| checked.is_ok());
-        let allowed: Vec<_> = allowed.map(|(change, _)| change.clone()).collect();
+            .filter(|(_, check)| check.is_ok())
+            .map(|(change, _)| change.clone())
+            .collect();
+
         // Spawn a task, so that a client that disconnects cannot keep its change out of the audit
         // log.
-        let (service, cx, audited) = (
-            self.clone(),
-            cx.clone(),
-            changes.iter().map(audit_entry).collect::<Vec<_>>(),
-        );
+        let service = self.clone();
+        let cx = cx.clone();
+        let audit_entries: Vec<_> = changes.iter().map(audit_entry).collect();
         let task = tokio::spawn(async move {
             let outcome = service.route(&cx, &allowed, deadline).await;
-            let mut committed = outcome.clone().unwrap_or_default().into_iter();
-            let missing = || {
-                Err(outcome
-                    .clone()
-                    .err()
-                    .unwrap_or_else(|| refusal(&Refusal::Unknown)))
-            };
-            let results: Results = checked
-                .into_iter()
-                .map(|checked| checked.and_then(|()| committed.next().unwrap_or_else(missing)))
-                .collect();
-            for ((action, resource), result) in audited.iter().zip(&results) {
-                cx.audit(action, resource, result.as_ref().err());
+            let results = merge_results(checked, &outcome);
+
+            for (entry, result) in audit_entries.iter().zip(&results) {
+                cx.audit(entry.action, &entry.resource, result.as_ref().err());
             }
             outcome.map(|_| results)
         });
+
         task.await
             .unwrap_or_else(|_| Err(refusal(&Refusal::Unknown)))
     }
 
+    /// Validates and authorizes a change.
     fn permit(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
-        validate(change)
-            .and_then(|()| authorize(cx, change))
-            .and_then(|()| self.may_place(cx, change))
+        validate(change)?;
+        authorize(cx, change)?;
+        self.may_place(cx, change)
     }
 
     /// Sends changes to the controller, and retries while there is none.
@@ -190,53 +184,54 @@ impl Service {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(level) = changes
-            .iter()
-            .filter_map(|change| self.level_for(change))
-            .max()
-        {
+
+        let levels = changes.iter().filter_map(|change| self.level_for(change));
+        if let Some(level) = levels.max() {
             self.await_level(level, deadline).await;
         }
+
         let retry_until = if cx.is_forwarded() {
             deadline.min(Instant::now() + FORWARDED_WAIT)
         } else {
             deadline
         };
-        let mut perhaps = false;
+        let mut may_be_applied = false;
         loop {
             if self.broker.has_lost_controller() {
-                return Err(if perhaps {
-                    unknown(self.cut_off())
-                } else {
-                    self.cut_off()
-                });
+                return Err(final_error(self.cut_off(), may_be_applied));
             }
 
+            // Changes are forwarded one hop at most.
             let status = self.broker.status();
-            let attempt = match status
+            let forward_to = status
                 .controller
-                .filter(|id| *id != self.id && !cx.is_forwarded())
-            {
-                _ if status.leading => self.propose(changes, deadline, &mut perhaps).await,
+                .filter(|id| *id != self.id && !cx.is_forwarded());
+            let attempt = match forward_to {
+                _ if status.leading => self.propose(changes, deadline, &mut may_be_applied).await,
                 Some(controller) => self.forward(cx, controller, changes, deadline).await,
                 None => Err(unavailable(
                     "this broker does not know right now which broker is the cluster's controller",
                 )),
             };
-            let failed = match attempt {
+
+            let error = match attempt {
                 Ok(results) => match &results[..] {
-                    [Err(error)] if perhaps || is_transient(error) => error.clone(),
+                    // If there is only one change, its failure is that of the whole attempt.
+                    [Err(error)] if may_be_applied || is_transient(error) => error.clone(),
                     _ => {
-                        if let Some(at) = results.iter().flatten().map(|applied| applied.at).max() {
-                            self.known_here(at).await?;
+                        // Wait for the image, so that the client's next request sees its change.
+                        let positions = results.iter().flatten().map(|applied| applied.at);
+                        if let Some(newest) = positions.max() {
+                            self.known_here(newest).await?;
                         }
                         return Ok(results);
                     }
                 },
                 Err(error) => error,
             };
-            if !is_transient(&failed) || Instant::now() + RETRY_PAUSE >= retry_until {
-                return Err(if perhaps { unknown(failed) } else { failed });
+
+            if !is_transient(&error) || Instant::now() + RETRY_PAUSE >= retry_until {
+                return Err(final_error(error, may_be_applied));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -263,8 +258,12 @@ impl Service {
             Change::CancelRebalance => return None,
             Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,
         };
-        let partitions =
-            || u32::try_from(self.broker.image()?.topic_by_name(name)?.1.partitions.len()).ok();
+
+        let partitions = || {
+            let image = self.broker.image()?;
+            let (_, topic) = image.topic_by_name(name)?;
+            u32::try_from(topic.partitions.len()).ok()
+        };
         match change {
             TopicChange::Create { request, .. }
                 if raises_record_limit(request.max_record_bytes) =>
@@ -305,6 +304,7 @@ impl Service {
         }
     }
 
+    /// Sends changes to the controller, with the principal so that it can authorize them again.
     async fn forward(
         &self,
         cx: &Context,
@@ -312,65 +312,76 @@ impl Service {
         changes: &[Change],
         deadline: Instant,
     ) -> ServiceResult<Results> {
-        let timeout = deadline.saturating_duration_since(Instant::now());
         // Give the controller a slightly shorter timeout. Its error is more precise, and then
         // arrives before this broker's own timeout expires.
-        let theirs = timeout.saturating_sub((timeout / 10).min(Duration::from_millis(200)));
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let margin = (timeout / 10).min(Duration::from_millis(200));
+        let controller_timeout = timeout.saturating_sub(margin);
+
         let request = Request::Propose {
             changes: changes.to_vec(),
             principal: cx.principal.identity().cloned(),
-            timeout_ms: u64::try_from(theirs.as_millis()).unwrap_or(u64::MAX),
+            timeout_ms: u64::try_from(controller_timeout.as_millis()).unwrap_or(u64::MAX),
         };
         let results: Vec<Result<Applied, Box<Problem>>> =
             self.query_peer(controller, &request, timeout).await?;
-        Ok(results
+
+        let results = results
             .into_iter()
-            .map(|result| result.map_err(ServiceError))
-            .collect())
+            .map(|result| result.map_err(ServiceError));
+        Ok(results.collect())
     }
 
-    /// Proposes changes as the controller. Sets `perhaps` if they may have been applied and can
-    /// safely be proposed again.
+    /// Proposes changes as the controller. Sets `may_be_applied` if they may have been applied and
+    /// can safely be proposed again.
     async fn propose(
         &self,
         changes: &[Change],
         deadline: Instant,
-        perhaps: &mut bool,
+        may_be_applied: &mut bool,
     ) -> ServiceResult<Results> {
         let image = self.image().await?;
         let mut commands = Vec::with_capacity(changes.len());
         for change in changes {
             commands.push(command(self, &image, change).await);
         }
+
+        // A change for which no command could be built fails alone.
         let proposed: Vec<_> = commands.iter().flatten().cloned().collect();
-        let (can_repeat, count) = (proposed.iter().all(repeatable), proposed.len());
-        let outcomes = match count {
-            0 => Vec::new(),
-            _ => tokio::time::timeout_at(deadline, self.broker.inner.control.propose_all(proposed))
-                .await
-                .unwrap_or_else(|_| vec![Err(Refusal::Unknown); count]),
+        let can_repeat = proposed.iter().all(repeatable);
+        let count = proposed.len();
+        let outcomes = if count == 0 {
+            Vec::new()
+        } else {
+            let control = &self.broker.inner.control;
+            let decided = tokio::time::timeout_at(deadline, control.propose_all(proposed)).await;
+            decided.unwrap_or_else(|_| vec![Err(Refusal::Unknown); count])
         };
-        if can_repeat
-            && outcomes
-                .iter()
-                .any(|outcome| matches!(outcome, Err(Refusal::Unknown)))
-        {
-            *perhaps = true;
+
+        // These two failures apply to the whole attempt, which the caller repeats.
+        let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+        if can_repeat && refusals().any(|refused| matches!(refused, Refusal::Unknown)) {
+            *may_be_applied = true;
             return Err(unavailable("the controller is changing"));
         }
-        if let Some(Err(deposed)) = outcomes
-            .iter()
-            .find(|outcome| matches!(outcome, Err(Refusal::NotController { .. })))
-        {
-            *perhaps |= outcomes.iter().any(Result::is_ok);
+        let deposed = refusals().find(|refused| matches!(refused, Refusal::NotController { .. }));
+        if let Some(deposed) = deposed {
+            *may_be_applied |= outcomes.iter().any(Result::is_ok);
             return Err(refusal(deposed));
         }
+
+        // There is one outcome for each command that was proposed, in the same order.
         let mut outcomes = outcomes.into_iter();
         let results = commands.into_iter().zip(changes).map(|(command, change)| {
             command?;
-            let outcome = outcomes.next().unwrap_or(Err(Refusal::Unknown)).map_err(|refused| refusal(&refused))?;
-            let created = matches!(change, Change::Topic { change, .. } if matches!(**change, TopicChange::Create { id, .. } if id == outcome.topic));
-            Ok(Applied { at: outcome.at, topic: outcome.topic, created })
+            let outcome = outcomes.next().unwrap_or(Err(Refusal::Unknown));
+            let committed = outcome.map_err(|refused| refusal(&refused))?;
+
+            Ok(Applied {
+                at: committed.at,
+                topic: committed.topic,
+                created: creates_topic(change, committed.topic),
+            })
         });
         Ok(results.collect())
     }
@@ -389,6 +400,31 @@ impl Service {
     }
 }
 
+/// Returns one result for each change: why it failed its check, or else its result in `outcome`,
+/// which covers only the changes that passed.
+fn merge_results(checked: Vec<ServiceResult<()>>, outcome: &ServiceResult<Results>) -> Results {
+    let mut routed = outcome.iter().flatten();
+
+    let results = checked.into_iter().map(|check| {
+        check?;
+        match (routed.next(), outcome) {
+            (Some(result), _) => result.clone(),
+            (None, Err(error)) => Err(error.clone()),
+            (None, Ok(_)) => Err(refusal(&Refusal::Unknown)),
+        }
+    });
+    results.collect()
+}
+
+/// Returns whether `change` is the one that created `topic`. Each request chooses a new id, so a
+/// topic that already existed has a different one.
+fn creates_topic(change: &Change, topic: TopicId) -> bool {
+    let Change::Topic { change, .. } = change else {
+        return false;
+    };
+    matches!(**change, TopicChange::Create { id, .. } if id == topic)
+}
+
 /// Returns the change that creates a topic. `place` names the part of the request that holds the
 /// topic name, such as `body`, for use in validation errors.
 ///
@@ -401,21 +437,19 @@ pub(crate) fn creation(
     place: &str,
 ) -> ServiceResult<Change> {
     let name = changeable(request.name.clone(), place)?;
-    Ok(Change::topic(
-        name,
-        owner_uid,
-        TopicChange::Create {
-            request,
-            id: TopicId(uuid::Uuid::new_v4()),
-            take_ownership,
-        },
-    ))
+    let create = TopicChange::Create {
+        request,
+        id: TopicId(uuid::Uuid::new_v4()),
+        take_ownership,
+    };
+    Ok(Change::topic(name, owner_uid, create))
 }
 
 fn validate(change: &Change) -> ServiceResult<()> {
     let Change::Topic { name, change, .. } = change else {
         return Ok(());
     };
+
     match &**change {
         TopicChange::Create { request, .. } => check_bounds(
             request.partitions,
@@ -440,9 +474,14 @@ fn authorize(cx: &Context, change: &Change) -> ServiceResult<()> {
     }
 }
 
-/// Returns the action and the resource of a change, for the audit log.
-fn audit_entry(change: &Change) -> (&'static str, String) {
-    match change {
+/// What the audit log records about a change.
+struct AuditEntry {
+    action: &'static str,
+    resource: String,
+}
+
+fn audit_entry(change: &Change) -> AuditEntry {
+    let (action, resource) = match change {
         Change::Topic { name, change, .. } => {
             let action = match **change {
                 TopicChange::Create { .. } => "topic.create",
@@ -469,7 +508,8 @@ fn audit_entry(change: &Change) -> (&'static str, String) {
         Change::DeleteTenant(name) => ("tenant.delete", name.clone()),
         Change::RecordBackup(_) => ("backup.record", "cluster".to_owned()),
         Change::SetAccountKeys(_) => ("account_keys.set", "cluster".to_owned()),
-    }
+    };
+    AuditEntry { action, resource }
 }
 
 /// Returns whether nothing was changed and a retry may succeed.
@@ -481,12 +521,23 @@ fn is_transient(error: &ServiceError) -> bool {
         )
 }
 
+/// Returns the error of the last attempt, which is not definite if an earlier attempt may have
+/// applied the change.
+fn final_error(error: ServiceError, may_be_applied: bool) -> ServiceError {
+    if may_be_applied {
+        unknown(error)
+    } else {
+        error
+    }
+}
+
 /// Converts an error to `OUTCOME_UNKNOWN`, for use once an attempt may have applied the change. The
 /// failure of a later attempt does not undo an earlier one.
 fn unknown(failed: ServiceError) -> ServiceError {
     if failed.code() == ErrorCode::OutcomeUnknown {
         return failed;
     }
+
     let detail = format!(
         "your change may have been applied despite this error: {}; check the current state, or repeat the \
          request",
@@ -510,32 +561,37 @@ pub(crate) fn changeable(name: String, place: &str) -> ServiceResult<TopicName> 
 
 pub(crate) fn check_bounds(
     partitions: Option<u32>,
-    rf: Option<u32>,
+    replication_factor: Option<u32>,
     min_isr: Option<u32>,
 ) -> ServiceResult<()> {
     let bounded = [
         ("partitions", partitions, PARTITIONS_MAX),
-        ("replication_factor", rf, REPLICATION_FACTOR_MAX),
+        (
+            "replication_factor",
+            replication_factor,
+            REPLICATION_FACTOR_MAX,
+        ),
         ("min_isr", min_isr, REPLICATION_FACTOR_MAX),
     ];
-    let faults: Vec<_> = bounded
-        .into_iter()
-        .filter(|(_, given, most)| given.is_some_and(|given| given < 1 || given > *most))
-        .map(|(name, given, most)| FieldError {
-            kind: if given == Some(0) {
-                "greater_than_equal"
-            } else {
-                "less_than_equal"
-            }
-            .to_owned(),
+
+    let mut errors = Vec::new();
+    for (name, given, max) in bounded {
+        let kind = match given {
+            Some(0) => "greater_than_equal",
+            Some(given) if given > max => "less_than_equal",
+            Some(_) | None => continue,
+        };
+        errors.push(FieldError {
+            kind: kind.to_owned(),
             loc: vec!["body".to_owned(), name.to_owned()],
-            msg: format!("this field must be a whole number from 1 to {most}"),
-        })
-        .collect();
-    if faults.is_empty() {
+            msg: format!("this field must be a whole number from 1 to {max}"),
+        });
+    }
+
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(ServiceError::fields(faults))
+        Err(ServiceError::fields(errors))
     }
 }
 

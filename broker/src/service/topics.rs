@@ -112,6 +112,7 @@ impl Service {
         if let Some(image) = self.broker.image() {
             return Ok(image);
         }
+
         let found = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, |_| true)).await;
         found.ok_or_else(not_joined)
     }
@@ -137,30 +138,39 @@ impl Service {
     /// 404 if the topic does not exist; 503 if that can't be confirmed now.
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
-            let knows = |image: &Image| {
-                image.topics.contains_key(&id) || image.tombstones.contains_key(&id)
-            };
-            let known = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, knows)).await;
-            // The id must match the name: grants were checked for the name, and any client can
-            // claim that its request was forwarded.
-            let topic = known
-                .and_then(|image| Topic::of(&image, id))
-                .filter(|topic| topic.name.as_str() == name);
-            return topic.ok_or_else(|| {
-                unavailable(format!(
-                    "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
-                     try again"
-                ))
-            });
+            return Box::pin(self.forwarded_topic(id, name)).await;
         }
+
         let Ok(name) = TopicName::try_from(name) else {
             return Err(topic_not_found(name));
         };
+
         let image = self.image().await?;
         match Topic::named(&image, &name) {
             Some(topic) => Ok(topic),
-            None => Box::pin(self.topic_elsewhere(name, cx.is_forwarded())).await,
+            None => Box::pin(self.topic_via_controller(name, cx.is_forwarded())).await,
         }
+    }
+
+    /// Returns the topic that the forwarding broker found, once this broker knows its id.
+    async fn forwarded_topic(&self, id: TopicId, name: &str) -> ServiceResult<Topic> {
+        let knows_id =
+            |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
+        let image = self
+            .image_where(Instant::now() + IMAGE_WAIT, knows_id)
+            .await;
+
+        // The id must match the name: grants were checked for the name, and any client can claim
+        // that its request was forwarded.
+        let topic = image
+            .and_then(|image| Topic::of(&image, id))
+            .filter(|topic| topic.name.as_str() == name);
+        topic.ok_or_else(|| {
+            unavailable(format!(
+                "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
+                 try again"
+            ))
+        })
     }
 
     /// Returns a topic that clients may write to or use as a queue.
@@ -181,36 +191,48 @@ impl Service {
     /// If `name` is the dead-letter topic of an existing topic, waits until it exists. It is
     /// created shortly after the first record is dead-lettered.
     pub(crate) async fn await_dead_letters(&self, name: &str, until: Instant) {
-        let Some(of) = name.strip_suffix(DEAD_LETTERS) else {
+        let Some(source) = name.strip_suffix(DEAD_LETTERS) else {
             return;
         };
-        let has = |image: &Image, name: &str| {
+
+        let exists = |image: &Image, name: &str| {
             TopicName::try_from(name).is_ok_and(|name| image.topic_by_name(&name).is_some())
         };
-        self.image_where(until.min(Instant::now() + DEAD_LETTERS_WAIT), |image| {
-            has(image, name) || !has(image, of)
-        })
-        .await;
+        let until = until.min(Instant::now() + DEAD_LETTERS_WAIT);
+        self.image_where(until, |image| exists(image, name) || !exists(image, source))
+            .await;
     }
 
-    async fn topic_elsewhere(&self, name: TopicName, forwarded: bool) -> ServiceResult<Topic> {
+    /// Looks for a topic that this broker's image lacks. The topic may have just been created, so
+    /// only the controller can confirm that it does not exist.
+    async fn topic_via_controller(
+        &self,
+        name: TopicName,
+        is_forwarded: bool,
+    ) -> ServiceResult<Topic> {
         let until = Instant::now() + IMAGE_WAIT;
         let status = self.broker.status();
         if status.leading {
             return Err(topic_not_found(name.as_str()));
         }
-        if let Some(to) = status.controller.filter(|id| *id != self.id && !forwarded) {
+
+        if let Some(controller) = status.controller
+            && controller != self.id
+            && !is_forwarded
+        {
             let described = self
-                .query_peer::<IgnoredAny>(to, &Request::Describe(name.clone()), IMAGE_WAIT)
+                .query_peer::<IgnoredAny>(controller, &Request::Describe(name.clone()), IMAGE_WAIT)
                 .await;
             if described.is_err_and(|error| error.code() == ErrorCode::TopicNotFound) {
                 return Err(topic_not_found(name.as_str()));
             }
         }
-        let known = self
+
+        let image = self
             .image_where(until, |image| image.topic_by_name(&name).is_some())
             .await;
-        known.and_then(|image| Topic::named(&image, &name)).ok_or_else(|| {
+        let topic = image.and_then(|image| Topic::named(&image, &name));
+        topic.ok_or_else(|| {
             unavailable(format!(
                 "topic {name} is not known to this broker, and the controller cannot confirm right now \
                  whether the topic exists; try again"
@@ -224,13 +246,13 @@ impl Service {
     /// # Errors
     /// 503 if the cluster has not created the topic in time.
     pub(crate) async fn delay_topic(&self, until: Instant) -> ServiceResult<(Topic, At)> {
-        let image = self
-            .image_where(until, |image| {
-                image.topic_by_name(delay_topic_name()).is_some()
-            })
-            .await;
-        let found =
-            image.and_then(|image| Some((Topic::named(&image, delay_topic_name())?, image.at)));
+        let has_topic = |image: &Image| image.topic_by_name(delay_topic_name()).is_some();
+        let image = self.image_where(until, has_topic).await;
+
+        let found = image.and_then(|image| {
+            let topic = Topic::named(&image, delay_topic_name())?;
+            Some((topic, image.at))
+        });
         found.ok_or_else(|| {
             unavailable(
                 "the cluster has not yet created its internal topic for delayed \
@@ -257,22 +279,23 @@ impl Service {
 /// exists without a grant for it.
 impl Service {
     pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_consume(name, None)
-            .and_then(|()| self.known_topic(name))
+        cx.may_consume(name, None)?;
+        self.known_topic(name)
     }
 
     pub(crate) fn topic_to_list_offsets(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_list_offsets(name)
-            .and_then(|()| self.known_topic(name))
+        cx.may_list_offsets(name)?;
+        self.known_topic(name)
     }
 
     pub(crate) fn topic_to_publish(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_publish(name).and_then(|()| self.known_topic(name))
+        cx.may_publish(name)?;
+        self.known_topic(name)
     }
 
     pub(crate) fn topic_to_describe(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_describe_topic(name)
-            .and_then(|()| self.known_topic(name))
+        cx.may_describe_topic(name)?;
+        self.known_topic(name)
     }
 
     /// Looks up a topic by id. Ids cannot be guessed, so it is safe to reveal whether one exists.
@@ -286,7 +309,9 @@ impl Service {
         let image = self.broker.image().ok_or_else(not_joined)?;
         let topic = Topic::of(&image, id).filter(|topic| !topic.name.is_internal());
         let topic = topic.ok_or_else(|| topic_not_found(&id.0.to_string()))?;
-        cx.may_describe_topic(topic.name.as_str()).map(|()| topic)
+
+        cx.may_describe_topic(topic.name.as_str())?;
+        Ok(topic)
     }
 
     fn known_topic(&self, name: &str) -> ServiceResult<Topic> {

@@ -13,7 +13,7 @@ use encoding_rs::UTF_8;
 use pubsub_client::admin::Guard;
 use pubsub_core::wire::admin::{TopicResult, TopicsCreated};
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Arguments of `pubsub topic create-all`.
 #[derive(Debug, Args)]
@@ -33,29 +33,24 @@ pub(crate) struct CreateAllArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
-    let unread = |error: std::io::Error| {
-        Failure::usage(format!("can't read {}: {error}", args.file.display()))
-    };
-    let mut bytes = Vec::new();
-    if args.file.as_os_str() == "-" {
-        std::io::stdin().read_to_end(&mut bytes).map_err(unread)?;
-    } else {
-        bytes = std::fs::read(&args.file).map_err(unread)?;
-    }
-    let wrong = |why: &str| {
+    let bytes = read_input(&args.file)
+        .map_err(|error| Failure::usage(format!("can't read {}: {error}", args.file.display())))?;
+
+    let invalid = |why: &str| {
         Failure::usage(format!(
             "the input {} is not a list of topics: {why}",
             args.file.display()
         ))
     };
     // Honor a byte-order mark, because some systems write UTF-16.
-    let (text, encoding, is_damaged) = UTF_8.decode(&bytes);
-    if is_damaged {
-        return Err(wrong(&format!("no {} text", encoding.name())));
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(invalid(&format!("no {} text", encoding.name())));
     }
-    let declared = declared(&text).map_err(|error| wrong(&with_nearest(&error)))?;
+
+    let declared = declared(&text).map_err(|error| invalid(&with_nearest(&error)))?;
     if declared.topics.is_empty() {
-        return Err(wrong("it contains no topics"));
+        return Err(invalid("it contains no topics"));
     }
     if !declared.left_out.is_empty() {
         say(&format!(
@@ -63,18 +58,17 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
             list(&declared.left_out)
         ));
     }
+
     let guard = Guard {
         take_ownership: args.take_ownership,
         ..Guard::default()
     };
-    let created = args
-        .connection
-        .client(RETRY_DEADLINE)
-        .await?
-        .admin()
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let created = admin
         .create_topics_with_options(&declared.topics, &guard)
         .await?;
-    args.output.print(&created, shown);
+    args.output.print(&created, results_table);
+
     let refused = created
         .results
         .iter()
@@ -89,7 +83,18 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
     }
 }
 
-fn shown(created: &TopicsCreated) -> String {
+/// Reads a file, or standard input for `-`.
+fn read_input(file: &Path) -> std::io::Result<Vec<u8>> {
+    if file.as_os_str() != "-" {
+        return std::fs::read(file);
+    }
+
+    let mut bytes = Vec::new();
+    std::io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn results_table(created: &TopicsCreated) -> String {
     let mut rows = table(&["topic", "outcome"]);
     for result in &created.results {
         rows.add_row([result.topic.clone(), outcome(result)]);

@@ -24,16 +24,15 @@ impl OptionArgs {
     pub(super) fn options(&self) -> TopicOptions {
         let mut options = TopicOptions::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
-        options
-            .kafka_settings
-            .extend(
-                self.kafka_setting
-                    .iter()
-                    .map(|text| match text.split_once('=') {
-                        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-                        None => (text.clone(), None),
-                    }),
-            );
+
+        let kafka_settings = self
+            .kafka_setting
+            .iter()
+            .map(|text| match text.split_once('=') {
+                Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+                None => (text.clone(), None),
+            });
+        options.kafka_settings.extend(kafka_settings);
         options
     }
 }

@@ -44,17 +44,17 @@ pub(super) fn conflict(detail: String) -> Refusal {
     Refusal::Conflict { detail }
 }
 
+/// Returns the refusal for a broker that cannot accept replicas.
 pub(super) fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
-    let emptied = image
-        .brokers
-        .get(&broker)
-        .is_some_and(|entry| entry.draining);
-    let way = if emptied {
+    let entry = image.brokers.get(&broker);
+    let advice = if entry.is_some_and(|entry| entry.draining) {
         "cancel its drain or choose another broker"
     } else {
         "wait until it is active"
     };
-    conflict(format!("broker {broker} cannot accept replicas now; {way}"))
+    conflict(format!(
+        "broker {broker} cannot accept replicas now; {advice}"
+    ))
 }
 
 pub(super) fn size(count: u32) -> usize {
@@ -70,6 +70,8 @@ pub(super) fn changed(
     if next == *entry {
         return None;
     }
+
+    // The new `part_epoch` invalidates ISR requests that were based on the old entry.
     next.part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition,
@@ -84,19 +86,20 @@ pub(super) fn candidate(
     without: &BTreeSet<BrokerId>,
     rules: Rules,
 ) -> Option<BrokerId> {
-    let fit = |id: &&BrokerId| image.is_active(**id) && !without.contains(id);
-    entry
-        .replicas
-        .iter()
-        .filter(fit)
-        .find(|id| rules.without(Weakening::UncleanElection) || entry.isr.contains(id))
-        .copied()
+    let is_available = |id: &BrokerId| image.is_active(*id) && !without.contains(id);
+    let is_in_sync =
+        |id: &BrokerId| rules.without(Weakening::UncleanElection) || entry.isr.contains(id);
+
+    let mut replicas = entry.replicas.iter().copied();
+    replicas.find(|id| is_available(id) && is_in_sync(id))
 }
 
 /// Gives a partition another leader, or none, in the next leader epoch (R4).
 pub(super) fn lead(entry: &mut PartitionEntry, leader: Option<BrokerId>) {
     entry.leader = leader;
     entry.leader_epoch = LeaderEpoch(entry.leader_epoch.0 + 1);
+
+    // After an unclean election, no other replica is known to match the new leader's log.
     if let Some(outsider) = leader.filter(|id| !entry.isr.contains(id)) {
         entry.isr = vec![outsider];
     }

@@ -20,31 +20,48 @@ use std::collections::BTreeSet;
 /// returned to that broker. A healthy broker lags only by the few commits that are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
+/// What the controller concludes from the brokers' sessions.
+#[derive(Default)]
+struct SessionReview {
+    timed_out: BTreeSet<BrokerId>,
+    stopping: BTreeSet<BrokerId>,
+    /// Fenced brokers that respond again and have applied the metadata that they must know.
+    returned: BTreeSet<BrokerId>,
+    storage_failed: BTreeSet<BrokerId>,
+    /// Processes that do not support the cluster's feature level.
+    outdated: Vec<Rejection>,
+}
+
+/// A process that may not join the cluster.
+struct Rejection {
+    broker: BrokerId,
+    run_id: RunId,
+    reason: String,
+}
+
 impl Control {
     /// Makes the controller's next proposal, if there is anything to propose. Returns whether it
     /// was committed immediately.
     pub(super) fn pump(&mut self, now: Mono) -> bool {
-        let due = match &self.election.role {
-            Role::Leading(leading) => {
-                let wanted =
-                    leading.review || !leading.alters.is_empty() || !leading.commands.is_empty();
-                leading.ready && leading.inflight.is_none() && wanted
-            }
-            Role::Follower | Role::Probing(_) | Role::Yielding { .. } | Role::Claiming(_) => false,
-        };
-        if !due {
-            return false;
-        }
         let Role::Leading(leading) = &mut self.election.role else {
             return false;
         };
+
+        // Only one proposal is in flight at a time. Work that arrives meanwhile goes into the next.
+        let has_work = leading.review || !leading.alters.is_empty() || !leading.commands.is_empty();
+        if !leading.ready || leading.inflight.is_some() || !has_work {
+            return false;
+        }
         leading.review = false;
+
         let at = At {
             epoch: leading.epoch,
             version: leading.current.at.version + 1,
         };
         let mut draft = Draft::new(leading.current.clone(), at);
         let mut events = Vec::new();
+
+        // Each step sees the image with the changes of the steps before it.
         self.review_sessions(now, &mut draft, &mut events);
         self.admit_processes(now, &mut draft);
         self.change_isrs(&mut draft);
@@ -54,6 +71,7 @@ impl Control {
         self.rebalance(now, &mut draft);
         self.return_leaders(now, &mut draft);
         self.request_pauses(now);
+
         if draft.is_empty() && replies.is_empty() {
             return self.forget_deleted(now);
         }
@@ -64,25 +82,58 @@ impl Control {
     /// Fences brokers that have timed out or are stopping, unfences brokers that have returned, and
     /// moves leaderships away from failed storage.
     fn review_sessions(&mut self, now: Mono, draft: &mut Draft, events: &mut Vec<Event>) {
-        let (mut silent, mut leaving, mut back, mut broken) = (
-            BTreeSet::new(),
-            BTreeSet::new(),
-            BTreeSet::new(),
-            BTreeSet::new(),
-        );
-        let (level, mut outdated) = (draft.image().feature_level, Vec::new());
+        let review = self.classify_sessions(now, draft);
+        self.reject_processes(review.outdated);
+
+        // A fenced broker is unfenced only after it has applied the image that fences it.
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
+        for id in review.timed_out.iter().chain(&review.stopping) {
+            if let Some(session) = leading.sessions.get_mut(id) {
+                session.must_apply = draft.at();
+                session.since = now;
+            }
+        }
+
+        self.counters.failures_detected +=
+            u64::try_from(review.timed_out.len()).expect("a cluster has few brokers");
+        for &broker in &review.timed_out {
+            events.push(Event::BrokerSilent { broker });
+        }
+
+        let mut gone = review.timed_out;
+        gone.extend(review.stopping);
+        self.fence_all(draft, &gone);
+        for id in review.returned {
+            let op = policy::unfence(draft.image(), id);
+            draft.extend(op.into_iter().collect());
+        }
+
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let mut moves = policy::evacuate(draft.image(), &review.storage_failed, self.config.rules);
+        moves.retain(|op| !leading.handovers.is_postponed(now, draft.image(), op));
+        draft.extend(moves);
+    }
+
+    /// Brings the sessions up to date, and sorts the brokers by what must be done about them.
+    fn classify_sessions(&mut self, now: Mono, draft: &Draft) -> SessionReview {
+        let mut review = SessionReview::default();
+        let level = draft.image().feature_level;
+        let Role::Leading(leading) = &mut self.election.role else {
+            return review;
+        };
+
         for (id, entry) in &draft.image().brokers {
-            let own = *id == self.me;
-            let reads = (entry.versions.0..=entry.versions.1).contains(&level)
-                || self.config.rules.without(Weakening::AnyFeatureLevel);
+            let is_me = *id == self.me;
             let session = leading
                 .sessions
                 .entry(*id)
                 .or_insert_with(|| Session::new(now, false));
-            if own {
+            // The controller sends itself no heartbeats, so it fills in its own session.
+            if is_me {
                 session.last_ack = now;
                 session.gone = false;
                 session.applied = self
@@ -92,60 +143,40 @@ impl Control {
                 session.stopping = self.stop.is_some();
                 session.storage_ok = self.healthy;
             }
-            let fenced = entry.state == BrokerState::Fenced;
-            let answers =
-                own || (session.alive(now, &self.timing) && session.applied > At::default());
-            let caught_up = session.applied >= session.must_apply.max(leading.barrier)
+
+            let is_fenced = entry.state == BrokerState::Fenced;
+            let is_alive = session.alive(now, &self.timing);
+            let responds = is_me || (is_alive && session.applied > At::default());
+            let supports_level = (entry.versions.0..=entry.versions.1).contains(&level)
+                || self.config.rules.without(Weakening::AnyFeatureLevel);
+            let has_caught_up = session.applied >= session.must_apply.max(leading.barrier)
                 && session.applied.version >= entry.broker_epoch.0
-                && (!own || entry.run_id == self.config.run_id);
-            if !fenced && !session.alive(now, &self.timing) {
-                silent.insert(*id);
-            } else if !fenced && session.stopping {
-                leaving.insert(*id);
-            } else if fenced && answers && !reads {
-                // The broker does not support the current feature level. The controller raised the
-                // level while this broker was down.
-                outdated.push((*id, entry.run_id, too_new(level, entry.versions)));
-            } else if fenced && answers && caught_up && !session.stopping {
-                back.insert(*id);
+                && (!is_me || entry.run_id == self.config.run_id);
+
+            if !is_fenced && !is_alive {
+                review.timed_out.insert(*id);
+            } else if !is_fenced && session.stopping {
+                review.stopping.insert(*id);
+            } else if is_fenced && responds && !supports_level {
+                // The controller raised the level while this broker was down.
+                review.outdated.push(Rejection {
+                    broker: *id,
+                    run_id: entry.run_id,
+                    reason: too_new(level, entry.versions),
+                });
+            } else if is_fenced && responds && has_caught_up && !session.stopping {
+                review.returned.insert(*id);
             }
             if !session.storage_ok {
-                broken.insert(*id);
+                review.storage_failed.insert(*id);
             }
-            let is_weak = !session.storage_ok || self.health.is_handicapped(*id);
-            if fenced || session.stopping || is_weak || !session.alive(now, &self.timing) {
+
+            let is_degraded = !session.storage_ok || self.health.is_handicapped(*id);
+            if is_fenced || session.stopping || is_degraded || !is_alive {
                 session.unfit_at = now;
             }
         }
-        self.refuse(outdated);
-        let Role::Leading(leading) = &mut self.election.role else {
-            return;
-        };
-        for id in silent.iter().chain(&leaving) {
-            if let Some(session) = leading.sessions.get_mut(id) {
-                session.must_apply = draft.at();
-                session.since = now;
-            }
-        }
-        self.counters.failures_detected +=
-            u64::try_from(silent.len()).expect("a cluster has few brokers");
-        events.extend(
-            silent
-                .iter()
-                .map(|broker| Event::BrokerSilent { broker: *broker }),
-        );
-        silent.extend(leaving);
-        self.fence_all(draft, &silent);
-        for id in back {
-            let op = policy::unfence(draft.image(), id);
-            draft.extend(op.into_iter().collect());
-        }
-        let Role::Leading(leading) = &self.election.role else {
-            return;
-        };
-        let mut moves = policy::evacuate(draft.image(), &broken, self.config.rules);
-        moves.retain(|op| !leading.handovers.is_postponed(now, draft.image(), op));
-        draft.extend(moves);
+        review
     }
 
     pub(super) fn fence_all(&self, draft: &mut Draft, gone: &BTreeSet<BrokerId>) {
@@ -155,67 +186,90 @@ impl Control {
         }
     }
 
+    /// Registers the processes that have asked to join, or rejects them.
     fn admit_processes(&mut self, now: Mono, draft: &mut Draft) {
         let own = self.registration();
-        let (me, timing, rules) = (self.me, self.timing, self.config.rules);
-        let mut refused = Vec::new();
+        let me = self.me;
+        let timing = self.timing;
+        let rules = self.config.rules;
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
         leading.registrations.insert(me, own);
-        for (id, wish) in std::mem::take(&mut leading.registrations) {
+
+        let mut rejections = Vec::new();
+        for (id, request) in std::mem::take(&mut leading.registrations) {
             let image = draft.image();
-            if image.registered(id, wish.run_id).is_some() {
+            if image.registered(id, request.run_id).is_some() {
                 continue;
             }
+
+            // Another broker's process is admitted only while it responds to heartbeats.
             let session = leading
                 .sessions
                 .entry(id)
                 .or_insert_with(|| Session::new(now, false));
-            let newcomer = session
-                .newcomer
-                .filter(|(run, _, last)| *run == wish.run_id && now < *last + timing.session);
-            let Some(since) = newcomer
-                .map(|(_, since, _)| since)
-                .or((id == me).then_some(now))
-            else {
-                continue;
+            let responding_since = match session.newcomer {
+                Some((run_id, since, last))
+                    if run_id == request.run_id && now < last + timing.session =>
+                {
+                    since
+                }
+                _ if id == me => now,
+                _ => continue,
             };
-            let (oldest, newest) = wish.versions;
+
+            let (oldest, newest) = request.versions;
             if !(oldest..=newest).contains(&image.feature_level)
                 && !rules.without(Weakening::AnyFeatureLevel)
             {
-                refused.push((id, wish.run_id, too_new(image.feature_level, wish.versions)));
+                rejections.push(Rejection {
+                    broker: id,
+                    run_id: request.run_id,
+                    reason: too_new(image.feature_level, request.versions),
+                });
                 continue;
             }
+
             let known = image.brokers.get(&id);
-            let successor = known
-                .is_none_or(|known| known.storage_id == wish.storage_id && wish.boot > known.boot);
-            let taken = known.is_some_and(|known| known.state != BrokerState::Fenced)
+            let is_successor = known.is_none_or(|known| {
+                known.storage_id == request.storage_id && request.boot > known.boot
+            });
+            let is_id_in_use = known.is_some_and(|known| known.state != BrokerState::Fenced)
                 && session.alive(now, &timing);
-            if !successor && taken && id != me {
+            if !is_successor && is_id_in_use && id != me {
                 // Two running processes have the same broker id. The registered one stays, and the
-                // other is rejected.
-                if now >= since + 2 * timing.session {
+                // other is rejected. Wait first, because the registered one may yet time out.
+                if now >= responding_since + 2 * timing.session {
                     let reason = format!(
                         "another running process is broker {id}; give this broker its own id"
                     );
-                    refused.push((id, wish.run_id, reason));
+                    rejections.push(Rejection {
+                        broker: id,
+                        run_id: request.run_id,
+                        reason,
+                    });
                 } else {
-                    leading.registrations.insert(id, wish);
+                    leading.registrations.insert(id, request);
                 }
                 continue;
             }
+
             session.admit(now, draft.at());
-            let ops = policy::register(draft.image(), &wish, draft.at().version, rules);
+            let ops = policy::register(draft.image(), &request, draft.at().version, rules);
             draft.extend(ops);
         }
-        self.refuse(refused);
+
+        self.reject_processes(rejections);
     }
 
-    fn refuse(&mut self, processes: Vec<(BrokerId, RunId, String)>) {
-        for (to, run_id, reason) in processes {
-            self.send(to, Message::RegisterRefused { run_id, reason });
+    fn reject_processes(&mut self, rejections: Vec<Rejection>) {
+        for rejection in rejections {
+            let message = Message::RegisterRefused {
+                run_id: rejection.run_id,
+                reason: rejection.reason,
+            };
+            self.send(rejection.broker, message);
         }
     }
 
@@ -229,11 +283,16 @@ impl Control {
         }
     }
 
+    /// Adds the queued admin requests to the draft, and rejects the invalid ones at once. Returns
+    /// the replies that wait for the commit: the ticket, the topic, and whether anything changed.
     fn run_commands(&mut self, now: Mono, draft: &mut Draft) -> Vec<(Ticket, TopicId, bool)> {
         let Role::Leading(leading) = &mut self.election.role else {
             return Vec::new();
         };
-        let (mut replies, mut refusals, mut load) = (Vec::new(), Vec::new(), None);
+
+        let mut replies = Vec::new();
+        let mut refusals = Vec::new();
+        let mut load = None;
         while let Some((ticket, command)) = leading.commands.pop_front() {
             let decided = if let Command::ForgetBroker { broker } = command {
                 let founders = self.genesis.as_deref().unwrap_or_default();
@@ -251,113 +310,137 @@ impl Control {
                     continue;
                 }
             };
+
             rebalance::pins::record(draft.image(), &command, &mut change);
-            let count = change.ops.len();
+            let op_count = change.ops.len();
             let ops = leading
                 .handovers
                 .due(now, &self.timing, draft.image(), change.ops);
-            if ops.len() < count {
+            if ops.len() < op_count {
                 // Requests are committed atomically and in order. So this request waits until all
                 // the leaders that it replaces have paused their partitions, and later requests
                 // wait behind it.
                 leading.commands.push_front((ticket, command));
                 break;
             }
-            for (partition, _, _) in ops
-                .iter()
-                .filter_map(|op| replaced_leader(draft.image(), op))
-            {
-                leading.balance.hold(now, &self.timing, partition);
+
+            // Keep the balancer from undoing a requested leader change right away.
+            for op in &ops {
+                if let Some((partition, _, _)) = replaced_leader(draft.image(), op) {
+                    leading.balance.hold(now, &self.timing, partition);
+                }
             }
+
             // Even a request that changes nothing waits for a commit, because an undetected newer
             // controller may have changed the state.
-            replies.push((ticket, change.topic, count > 0));
+            replies.push((ticket, change.topic, op_count > 0));
             draft.extend(ops);
         }
-        refusals.into_iter().for_each(|refusal| self.act(refusal));
+
+        for refusal in refusals {
+            self.act(refusal);
+        }
         replies
     }
 
     /// Makes automatic repairs: elects leaders for leaderless partitions, maintains the internal
     /// topic, and restores lost votes.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
+        self.reconcile_partitions(now, draft);
+        self.reconcile_voters_and_level(now, draft);
+    }
+
+    fn reconcile_partitions(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
         let timing = &self.timing;
-        let weak = leading
-            .sessions
-            .iter()
-            .filter(|(_, session)| session.stopping || !session.storage_ok);
-        let avoid: BTreeSet<_> = weak.map(|(id, _)| *id).collect();
+        let rules = self.config.rules;
+
+        let mut avoid = BTreeSet::new();
+        let mut lost = BTreeSet::new();
+        for (id, session) in &leading.sessions {
+            if session.stopping || !session.storage_ok {
+                avoid.insert(*id);
+            }
+            if now >= session.last_ack + timing.abandon {
+                lost.insert(*id);
+            }
+        }
         let image = draft.image();
         let settled = now >= leading.since + timing.settle
             || image.voters.keys().all(|id| image.is_alive(*id));
-        let lost = leading
-            .sessions
-            .iter()
-            .filter(|(_, session)| now >= session.last_ack + timing.abandon);
-        let inputs = (
-            leading.current.at,
-            avoid,
-            lost.map(|(id, _)| *id).collect(),
-            settled,
-        );
+
         // Skip the scan if nothing has changed. This function runs after every heartbeat, and the
         // rules below visit every partition.
-        if !draft.is_empty() || leading.scanned.as_ref() != Some(&inputs) {
-            let (_, avoid, lost, _) = &inputs;
-            leading.awaiting.retain(|at, alive| {
-                successors::too_few_to_compare(draft.image(), *at).as_ref() == Some(alive)
-            });
-            let awaiting = leading.awaiting.keys().copied().collect();
-            draft.extend(policy::reconcile(
-                draft.image(),
-                avoid,
-                &awaiting,
-                settled,
-                self.config.rules,
-            ));
-            draft.extend(elect::by_setting(draft.image(), lost));
-            let finished = moves::finish(draft.image(), avoid, self.config.rules);
-            let mut is_quiet = finished.is_empty();
-            draft.extend(leading.handovers.due(now, timing, draft.image(), finished));
-            let drained = drain::step(draft.image(), self.config.rules);
-            is_quiet &= drained.is_empty();
-            draft.extend(leading.handovers.due(now, timing, draft.image(), drained));
-            if !self.config.rules.without(Weakening::HandicappedLeads) {
-                let relieved = successors::relieve(draft.image(), &self.health, avoid);
-                is_quiet &= relieved.is_empty();
-                draft.extend(leading.handovers.due(now, timing, draft.image(), relieved));
-            }
-            leading.scanned = (is_quiet && draft.is_empty()).then_some(inputs);
+        let inputs = (leading.current.at, avoid, lost, settled);
+        if draft.is_empty() && leading.scanned.as_ref() == Some(&inputs) {
+            return;
+        }
+        let (_, avoid, lost, _) = &inputs;
+
+        leading.awaiting.retain(|at, alive| {
+            successors::too_few_to_compare(draft.image(), *at).as_ref() == Some(alive)
+        });
+        let awaiting = leading.awaiting.keys().copied().collect();
+        let repairs = policy::reconcile(draft.image(), avoid, &awaiting, settled, rules);
+        draft.extend(repairs);
+        draft.extend(elect::by_setting(draft.image(), lost));
+
+        // These changes may replace running leaders, and then wait until those have paused. The
+        // scan must be repeated while any of them is pending.
+        let finished = moves::finish(draft.image(), avoid, rules);
+        let mut is_quiet = finished.is_empty();
+        draft.extend(leading.handovers.due(now, timing, draft.image(), finished));
+
+        let drained = drain::step(draft.image(), rules);
+        is_quiet &= drained.is_empty();
+        draft.extend(leading.handovers.due(now, timing, draft.image(), drained));
+
+        if !rules.without(Weakening::HandicappedLeads) {
+            let relieved = successors::relieve(draft.image(), &self.health, avoid);
+            is_quiet &= relieved.is_empty();
+            draft.extend(leading.handovers.due(now, timing, draft.image(), relieved));
         }
 
-        let newest = leading.current.at;
-        let since = |wait: Mono| {
-            let stable = move |(id, session): (&BrokerId, &Session)| {
-                (session.alive(now, timing)
-                    && session.applied == newest
-                    && now >= session.since + wait)
-                    .then_some(*id)
-            };
-            leading
-                .sessions
-                .iter()
-                .filter_map(stable)
-                .collect::<BTreeSet<_>>()
+        leading.scanned = (is_quiet && draft.is_empty()).then_some(inputs);
+    }
+
+    /// Restores lost votes, and raises the feature level if a broker needs that.
+    fn reconcile_voters_and_level(&self, now: Mono, draft: &mut Draft) {
+        let Role::Leading(leading) = &self.election.role else {
+            return;
         };
+        let timing = &self.timing;
+
+        // The brokers that have the newest image, and have been running for at least `wait`.
+        let stable_for = |wait: Mono| -> BTreeSet<BrokerId> {
+            let stable = leading.sessions.iter().filter(|(_, session)| {
+                session.alive(now, timing)
+                    && session.applied == leading.current.at
+                    && now >= session.since + wait
+            });
+            stable.map(|(id, _)| *id).collect()
+        };
+
         let founders = self.genesis.as_deref().unwrap_or_default();
-        let op = voters::restore(draft.image(), self.me, &since(timing.replace), founders);
+        let op = voters::restore(
+            draft.image(),
+            self.me,
+            &stable_for(timing.replace),
+            founders,
+        );
         draft.extend(op.into_iter().collect());
-        let needed = leading
-            .sessions
-            .values()
-            .map(|session| session.needs_level)
-            .max()
-            .unwrap_or_default();
-        let levels = (self.config.versions.1, needed.max(self.needs_level));
-        let op = voters::raise_level(draft.image(), &since(timing.raise), &since(0), levels);
+
+        let requested = leading.sessions.values().map(|session| session.needs_level);
+        let needed = requested.max().unwrap_or_default().max(self.needs_level);
+        let levels = (self.config.versions.1, needed);
+        let op = voters::raise_level(
+            draft.image(),
+            &stable_for(timing.raise),
+            &stable_for(0),
+            levels,
+        );
         draft.extend(op.into_iter().collect());
     }
 
@@ -368,12 +451,11 @@ impl Control {
             return;
         };
         draft.extend(rebalance::follow_members(draft.image(), self.balance_mode));
+
         let image = draft.image();
         let is_steady = |id| {
-            leading
-                .sessions
-                .get(id)
-                .is_some_and(|session| now >= session.unfit_at + self.timing.steady)
+            let session = leading.sessions.get(id);
+            session.is_some_and(|session| now >= session.unfit_at + self.timing.steady)
         };
         // Ignore brokers that are down here, because `rebalance::step` checks for them itself.
         let steady = image
@@ -381,12 +463,14 @@ impl Control {
             .members
             .iter()
             .all(|(id, _)| is_steady(id) || !image.is_alive(*id));
+
         // Skip `rebalance::step` if nothing has changed. This function runs after every heartbeat,
         // and each step visits every partition.
         if !image.balancing.is_running() || !steady || leading.balance.rebalanced == Some(image.at)
         {
             return;
         }
+
         let ops = rebalance::step(image, self.config.rules);
         leading.balance.rebalanced = (ops.is_empty() && draft.is_empty()).then_some(image.at);
         for op in &ops {
@@ -397,6 +481,7 @@ impl Control {
         draft.extend(ops);
     }
 
+    /// Returns leaderships to their preferred replicas, once those have been healthy for a while.
     fn return_leaders(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -407,24 +492,21 @@ impl Control {
         } else {
             timing.stable
         };
+
+        // Do not return leadership to a broker whose metadata lags, because it would be slow to
+        // learn that it is the leader.
+        let is_current =
+            |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
         let stable = leading
             .sessions
             .iter()
-            .filter(|(_, session)| now >= session.unfit_at + wait);
-        // Do not return leadership to a broker whose metadata lags, because it would be slow to
-        // learn that it is the leader.
-        let current =
-            |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
-        let stable = stable
-            .filter(|(_, session)| current(session))
+            .filter(|(_, session)| now >= session.unfit_at + wait && is_current(session))
             .map(|(id, _)| *id)
             .collect();
-        draft.extend(leading.balance.step(
-            now,
-            timing,
-            draft.image(),
-            &stable,
-            &mut leading.handovers,
-        ));
+
+        let ops = leading
+            .balance
+            .step(now, timing, draft.image(), &stable, &mut leading.handovers);
+        draft.extend(ops);
     }
 }

@@ -45,11 +45,11 @@ impl Draft {
         if ops.is_empty() {
             return;
         }
-        let at = self.at;
-        let base = &self.base;
+
+        // Copy the image only once there is something to change.
         let image = self.changed.get_or_insert_with(|| Image {
-            at,
-            ..Image::clone(base)
+            at: self.at,
+            ..Image::clone(&self.base)
         });
         for op in ops {
             image

@@ -14,54 +14,66 @@ use std::sync::Arc;
 /// The number of replicas of an internal topic, once the cluster has that many brokers.
 const INTERNAL_REPLICAS: usize = 3;
 
-/// The load of each live broker, as `(replicas, leaderships)`.
+/// The load of each live broker.
 pub(super) struct Load {
-    carried: BTreeMap<BrokerId, (usize, usize)>,
+    live: BTreeMap<BrokerId, BrokerLoad>,
     /// Brokers that are fenced but not draining, and so are expected to return.
     away: Vec<BrokerId>,
     /// The brokers' zones. Empty unless every broker that is live or away has a zone.
     zones: BTreeMap<BrokerId, String>,
 }
 
+#[derive(Default)]
+struct BrokerLoad {
+    replicas: usize,
+    leaderships: usize,
+}
+
 impl Load {
     pub(super) fn of(image: &Image) -> Self {
-        let mut carried: BTreeMap<_, _> = image.live_brokers().map(|id| (id, (0, 0))).collect();
+        let mut live: BTreeMap<_, _> = image
+            .live_brokers()
+            .map(|id| (id, BrokerLoad::default()))
+            .collect();
         for (_, _, entry) in image.partitions() {
             for id in &entry.replicas {
-                if let Some(load) = carried.get_mut(id) {
-                    load.0 += 1;
+                if let Some(load) = live.get_mut(id) {
+                    load.replicas += 1;
                 }
             }
-            if let Some(load) = entry.leader.and_then(|id| carried.get_mut(&id)) {
-                load.1 += 1;
+            if let Some(load) = entry.leader.and_then(|id| live.get_mut(&id)) {
+                load.leaderships += 1;
             }
         }
-        let away = image
+
+        let away: Vec<_> = image
             .brokers
             .iter()
-            .filter(|(id, entry)| !entry.draining && !carried.contains_key(id));
-        let away: Vec<_> = away.map(|(id, _)| *id).collect();
-        let zone = |id: &BrokerId| Some((*id, image.brokers.get(id)?.zone.clone()?));
+            .filter(|(id, entry)| !entry.draining && !live.contains_key(id))
+            .map(|(id, _)| *id)
+            .collect();
+
         // Ignore zones unless every broker has one. A broker without a zone would count as being
         // alone in its zone, and would therefore get a replica of every partition.
-        let zones = carried
-            .keys()
-            .chain(&away)
-            .map(zone)
-            .collect::<Option<_>>()
-            .unwrap_or_default();
+        let with_zone = |id: &BrokerId| {
+            let zone = image.brokers.get(id)?.zone.clone()?;
+            Some((*id, zone))
+        };
+        let zones: Option<BTreeMap<_, _>> = live.keys().chain(&away).map(with_zone).collect();
+
         Self {
-            carried,
+            live,
             away,
-            zones,
+            zones: zones.unwrap_or_default(),
         }
     }
 
+    /// Checks that at least `wanted` brokers are alive.
     pub(super) fn enough(&self, wanted: u32) -> Result<(), Refusal> {
-        if self.carried.len() >= size(wanted) {
+        if self.live.len() >= size(wanted) {
             return Ok(());
         }
-        let alive = u32::try_from(self.carried.len()).expect("a cluster has few brokers");
+        let alive = u32::try_from(self.live.len()).expect("a cluster has few brokers");
         Err(Refusal::TooFewBrokers { wanted, alive })
     }
 
@@ -71,7 +83,7 @@ impl Load {
     /// replicas in the same way.
     pub(super) fn enough_for_new(&self, config: &TopicConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
-        if self.carried.len() + self.away.len() >= size(config.replication_factor) {
+        if self.live.len() + self.away.len() >= size(config.replication_factor) {
             return Ok(());
         }
         self.enough(config.replication_factor)
@@ -81,19 +93,17 @@ impl Load {
     /// already have a replica. Prefers the zones with the fewest `holders`, and within those zones
     /// the least loaded broker. Ties are broken by rotating with the partition index.
     pub(super) fn next(&self, index: u32, holders: &[BrokerId]) -> Option<BrokerId> {
-        let live: Vec<_> = self.carried.keys().copied().collect();
+        let live: Vec<_> = self.live.keys().copied().collect();
         self.best(index, &live, holders)
     }
 
     fn best(&self, index: u32, among: &[BrokerId], holders: &[BrokerId]) -> Option<BrokerId> {
         let turn = size(index) % among.len().max(1);
-        let free = among[turn..]
-            .iter()
-            .chain(&among[..turn])
-            .filter(|id| !holders.contains(id));
-        let carried = |id: &BrokerId| self.carried.get(id).map_or(0, |load| load.0);
-        free.min_by_key(|id| (self.neighbours(**id, holders), carried(id)))
-            .copied()
+        let rotated = among[turn..].iter().chain(&among[..turn]).copied();
+        let free = rotated.filter(|id| !holders.contains(id));
+
+        let replicas_on = |id: &BrokerId| self.live.get(id).map_or(0, |load| load.replicas);
+        free.min_by_key(|id| (self.neighbours(*id, holders), replicas_on(id)))
     }
 
     /// Returns how many of `holders` are in the broker's zone.
@@ -105,10 +115,11 @@ impl Load {
             .count()
     }
 
+    /// Counts a new replica on a broker.
     pub(super) fn carry(&mut self, id: BrokerId, leads: bool) {
-        if let Some(load) = self.carried.get_mut(&id) {
-            load.0 += 1;
-            load.1 += usize::from(leads);
+        if let Some(load) = self.live.get_mut(&id) {
+            load.replicas += 1;
+            load.leaderships += usize::from(leads);
         }
     }
 
@@ -122,29 +133,33 @@ impl Load {
         leader: Option<BrokerId>,
     ) -> PartitionEntry {
         let count = size(config.replication_factor);
-        let mut chosen: Vec<_> = leader.into_iter().collect();
-        while let (true, Some(id)) = (chosen.len() < count, self.next(index, &chosen)) {
-            chosen.push(id);
+
+        let mut isr: Vec<_> = leader.into_iter().collect();
+        while isr.len() < count
+            && let Some(id) = self.next(index, &isr)
+        {
+            isr.push(id);
         }
+
         if leader.is_none() {
             // The first replica leads, so move the chosen broker with the fewest leaderships to the
             // front.
-            let least = (0..chosen.len())
-                .min_by_key(|at| self.carried[&chosen[*at]].1)
+            let least_busy = (0..isr.len())
+                .min_by_key(|position| self.live[&isr[*position]].leaderships)
                 .unwrap_or(0);
-            chosen[..=least].rotate_right(1);
+            isr[..=least_busy].rotate_right(1);
         }
-        for (at, id) in chosen.iter().enumerate() {
-            self.carry(*id, at == 0);
+        for (position, id) in isr.iter().enumerate() {
+            self.carry(*id, position == 0);
         }
-        let mut replicas = chosen.clone();
-        while let (true, Some(id)) = (
-            replicas.len() < count,
-            self.best(index, &self.away, &replicas),
-        ) {
+
+        let mut replicas = isr.clone();
+        while replicas.len() < count
+            && let Some(id) = self.best(index, &self.away, &replicas)
+        {
             replicas.push(id);
         }
-        new_partition(replicas, chosen)
+        new_partition(replicas, isr)
     }
 
     /// Places new partitions on the brokers that a request specifies. As in [`Load::place`],
@@ -162,39 +177,52 @@ impl Load {
                 assigned.len()
             )));
         }
-        let (factor, min_isr) = (config.replication_factor, config.min_isr);
-        let place = |replicas: &Vec<BrokerId>| {
-            if replicas.len() != size(factor)
-                || replicas.iter().collect::<BTreeSet<_>>().len() < replicas.len()
-            {
-                return Err(conflict(format!(
-                    "each partition needs {factor} different brokers"
-                )));
+
+        assigned
+            .iter()
+            .map(|replicas| self.assign_partition(image, config, replicas))
+            .collect()
+    }
+
+    fn assign_partition(
+        &mut self,
+        image: &Image,
+        config: &TopicConfig,
+        replicas: &[BrokerId],
+    ) -> Result<PartitionEntry, Refusal> {
+        let factor = config.replication_factor;
+        let distinct: BTreeSet<_> = replicas.iter().collect();
+        if replicas.len() != size(factor) || distinct.len() < replicas.len() {
+            return Err(conflict(format!(
+                "each partition needs {factor} different brokers"
+            )));
+        }
+
+        for &broker in replicas {
+            let Some(entry) = image.brokers.get(&broker) else {
+                return Err(Refusal::BrokerNotFound { broker });
+            };
+            if entry.draining {
+                return Err(takes_none(image, broker));
             }
-            for id in replicas {
-                if image
-                    .brokers
-                    .get(id)
-                    .ok_or(Refusal::BrokerNotFound { broker: *id })?
-                    .draining
-                {
-                    return Err(takes_none(image, *id));
-                }
-            }
-            let isr: Vec<_> = replicas
-                .iter()
-                .copied()
-                .filter(|id| image.is_active(*id))
-                .collect();
-            if isr.len() < size(min_isr) {
-                return Err(conflict(format!(
-                    "each partition needs {min_isr} brokers that are alive (min_isr)"
-                )));
-            }
-            isr.iter().for_each(|id| self.carry(*id, *id == isr[0]));
-            Ok(new_partition(replicas.clone(), isr))
-        };
-        assigned.iter().map(place).collect()
+        }
+
+        let min_isr = config.min_isr;
+        let isr: Vec<_> = replicas
+            .iter()
+            .copied()
+            .filter(|id| image.is_active(*id))
+            .collect();
+        if isr.len() < size(min_isr) {
+            return Err(conflict(format!(
+                "each partition needs {min_isr} brokers that are alive (min_isr)"
+            )));
+        }
+
+        for (position, id) in isr.iter().enumerate() {
+            self.carry(*id, position == 0);
+        }
+        Ok(new_partition(replicas.to_vec(), isr))
     }
 }
 
@@ -219,6 +247,7 @@ fn internal_id(image: &Image, name: &str) -> TopicId {
     sum.update(image.cluster_id.0.as_bytes());
     sum.update(name);
     let digest: [u8; 32] = sum.finalize().into();
+
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest[..16]);
     TopicId(uuid::Builder::from_random_bytes(bytes).into_uuid())
@@ -242,35 +271,42 @@ pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
     if target == 0 || !settled {
         return Vec::new();
     }
-    let groups = internal_topic(image, (GROUPS_TOPIC, GROUP_PARTITIONS), target);
+
+    let groups = internal_topic(image, GROUPS_TOPIC, GROUP_PARTITIONS, target);
     // Create the delay topic only from `QUEUES_LEVEL` on. An older broker that became its leader
     // would never publish the delayed records.
     if !groups.is_empty() || image.feature_level < QUEUES_LEVEL {
         return groups;
     }
-    internal_topic(image, (DELAY_TOPIC, DELAY_PARTITIONS), target)
+    internal_topic(image, DELAY_TOPIC, DELAY_PARTITIONS, target)
 }
 
-fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize) -> Vec<Op> {
+/// Creates an internal topic with `target` replicas of each partition, or grows it to that many.
+fn internal_topic(image: &Image, name: &str, partitions: u32, target: usize) -> Vec<Op> {
     let id = internal_id(image, name);
-    let Some(topic) = image.topics.get(&id) else {
-        let mut load = Load::of(image);
-        let name = TopicName::try_from(name).expect("the internal topics' names are valid");
-        let config = internal_settings(target);
-        let partitions = (0..partitions)
-            .map(|index| load.place(index, &config, None))
-            .collect();
-        return vec![Op::AddTopic {
-            id,
-            entry: Arc::new(TopicEntry {
-                name,
-                config,
-                partitions,
-                grown: false,
-            }),
-        }];
-    };
+    if let Some(topic) = image.topics.get(&id) {
+        return grow_internal_topic(image, id, topic, target);
+    }
+
+    let mut load = Load::of(image);
+    let name = TopicName::try_from(name).expect("the internal topics' names are valid");
+    let config = internal_settings(target);
+    let partitions = (0..partitions)
+        .map(|index| load.place(index, &config, None))
+        .collect();
+
+    let entry = Arc::new(TopicEntry {
+        name,
+        config,
+        partitions,
+        grown: false,
+    });
+    vec![Op::AddTopic { id, entry }]
+}
+
+fn grow_internal_topic(image: &Image, id: TopicId, topic: &TopicEntry, target: usize) -> Vec<Op> {
     let mut ops = Vec::new();
+
     // Compute the load lazily. That visits every partition, and this function is called many times
     // a second.
     let mut load = None;
@@ -284,15 +320,14 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
             next.replicas.push(broker);
             load.carry(broker, false);
         }
-        ops.extend(changed(
-            TopicPartition {
-                topic: id,
-                partition,
-            },
-            entry,
-            next,
-        ));
+
+        let at = TopicPartition {
+            topic: id,
+            partition,
+        };
+        ops.extend(changed(at, entry, next));
     }
+
     // Raise `min_isr` last, once every partition has enough in-sync replicas to keep accepting
     // writes.
     let fewest = topic

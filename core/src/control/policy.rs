@@ -28,9 +28,12 @@ pub(crate) fn command_after(
         Command::WithExtras { extras, wanted } => (&**wanted, extras),
         plain => (plain, &Extras::default()),
     };
+
+    // Only the creation of a topic keeps the cached load up to date.
     if !matches!(command, Command::CreateTopic { .. }) {
         *load = None;
     }
+
     match command {
         Command::CreateTopic {
             name,
@@ -53,10 +56,10 @@ pub(crate) fn command_after(
             owner_uid,
             empty,
         } => {
-            if extras
+            let is_gone = extras
                 .only_id
-                .is_some_and(|id| !image.topics.contains_key(&id))
-            {
+                .is_some_and(|id| !image.topics.contains_key(&id));
+            if is_gone {
                 return Err(Refusal::TopicNotFound { name: name.clone() });
             }
             topics::delete(image, name, owner_uid.as_deref(), empty.as_deref())
@@ -69,7 +72,8 @@ pub(crate) fn command_after(
         } => topics::alter(
             image,
             name,
-            (change, extras),
+            change,
+            extras,
             owner_uid.as_deref(),
             *take_ownership,
         ),
@@ -112,6 +116,7 @@ pub(crate) fn command_after(
 /// Returns the reason why a controller with this image would reject the command.
 pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>, Refusal> {
     let Change { topic, ops } = command_after(image, command, &mut None)?;
+
     let mut after = image.clone();
     for op in &ops {
         after
@@ -130,28 +135,27 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
 pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let mut ops = Vec::new();
     for id in gone {
-        if let Some(entry) = image
-            .brokers
-            .get(id)
-            .filter(|entry| entry.state != BrokerState::Fenced)
+        if let Some(entry) = image.brokers.get(id)
+            && entry.state != BrokerState::Fenced
         {
-            ops.push(Op::SetBroker {
-                id: *id,
-                entry: BrokerEntry {
-                    state: BrokerState::Fenced,
-                    ..entry.clone()
-                },
-            });
+            let entry = BrokerEntry {
+                state: BrokerState::Fenced,
+                ..entry.clone()
+            };
+            ops.push(Op::SetBroker { id: *id, entry });
         }
     }
+
     for (partition, topic, entry) in image.partitions() {
         if !entry.replicas.iter().any(|id| gone.contains(id)) {
             continue;
         }
+
         let mut next = entry.clone();
         if entry.leader.is_some_and(|id| gone.contains(&id)) {
             lead(&mut next, candidate(image, entry, gone, rules));
         }
+
         let floor = if rules.without(Weakening::NoIsrFloor) {
             1
         } else {
@@ -175,6 +179,7 @@ pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -
     if from.is_empty() {
         return Vec::new();
     }
+
     let led = image
         .partitions()
         .filter(|(_, _, entry)| entry.leader.is_some_and(|id| from.contains(&id)));
@@ -210,14 +215,16 @@ pub(crate) fn register(
     let id = registration.id;
     let known = image.brokers.get(&id);
     let same_volume = known.filter(|known| known.storage_id == registration.storage_id);
-    let keeps = known.is_some_and(|known| keeps_its_data(known, registration))
+    let keeps_data = known.is_some_and(|known| keeps_its_data(known, registration))
         || (rules.without(Weakening::OldCopyTrusted) && same_volume.is_some());
+
     // A broker on a new volume counts as new and is no longer draining, unless it still has
     // replicas assigned.
     let is_new = same_volume.is_none()
         && !image
             .partitions()
             .any(|(_, _, entry)| entry.replicas.contains(&id));
+
     let entry = BrokerEntry {
         storage_id: registration.storage_id,
         boot: registration.boot,
@@ -230,20 +237,28 @@ pub(crate) fn register(
         sealed: registration.sealed,
         state: BrokerState::Fenced,
         draining: known.is_some_and(|known| known.draining && !is_new),
-        rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps),
+        rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps_data),
         same_versions: same_volume.is_some_and(|known| {
             known.was_never_upgraded() && known.versions == registration.versions
         }),
     };
     let mut ops = vec![Op::SetBroker { id, entry }];
-    let alone = BTreeSet::from([id]);
+
+    let excluded = BTreeSet::from([id]);
     for (partition, _, entry) in image.partitions() {
         let mut next = entry.clone();
-        if !keeps && !rules.without(Weakening::WipedStaysInIsr) {
+        if !keeps_data && !rules.without(Weakening::WipedStaysInIsr) {
             next.isr.retain(|member| *member != id);
         }
-        if entry.leader == Some(id) && !(rules.without(Weakening::ResumeLeaderEpoch) && keeps) {
-            let successor = candidate(image, &next, &alone, rules.and(Weakening::UncleanElection));
+
+        let resumes = rules.without(Weakening::ResumeLeaderEpoch) && keeps_data;
+        if entry.leader == Some(id) && !resumes {
+            let successor = candidate(
+                image,
+                &next,
+                &excluded,
+                rules.and(Weakening::UncleanElection),
+            );
             lead(&mut next, successor);
         }
         ops.extend(changed(partition, entry, next));
@@ -276,56 +291,59 @@ pub(crate) fn unfence(image: &Image, id: BrokerId) -> Option<Op> {
 pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Option<Op> {
     let entry = image.partition(request.partition)?;
     let config = &image.topics.get(&request.partition.topic)?.config;
+
+    // The request must come from the current leader's process, and be based on this entry.
     let epoch_of = |id: BrokerId| image.brokers.get(&id).map(|broker| broker.broker_epoch);
-    let known = |id: BrokerId, epoch| {
+    let is_registered = |id: BrokerId, epoch| {
         rules.without(Weakening::NoBrokerEpoch) || epoch_of(id) == Some(epoch)
     };
-    let token =
+    let is_from_leader =
+        entry.leader == Some(request.leader) && is_registered(request.leader, request.broker_epoch);
+    let is_current =
         entry.leader_epoch == request.leader_epoch && entry.part_epoch == request.part_epoch;
-    if entry.leader != Some(request.leader)
-        || !token
-        || !known(request.leader, request.broker_epoch)
-    {
+    if !is_from_leader || !is_current {
         return None;
     }
+
     let wanted: BTreeSet<_> = request.isr.iter().map(|(id, _)| *id).collect();
-    let fit = request.isr.iter().all(|(id, epoch)| {
-        let member = entry.isr.contains(id);
+    let are_all_eligible = request.isr.iter().all(|(id, epoch)| {
+        let is_member = entry.isr.contains(id);
         // Only new members must be alive. A dead member that stays in the ISR because of its
         // minimum size must not prevent live replicas from joining.
-        entry.replicas.contains(id) && known(*id, *epoch) && (member || image.is_alive(*id))
+        entry.replicas.contains(id)
+            && is_registered(*id, *epoch)
+            && (is_member || image.is_alive(*id))
     });
+    let floor = size(entry.floor(config));
     let shrinks = entry.isr.iter().any(|id| !wanted.contains(id));
-    if !fit
-        || !wanted.contains(&request.leader)
-        || (shrinks
-            && !rules.without(Weakening::NoIsrFloor)
-            && wanted.len() < size(entry.floor(config)))
-    {
+    let falls_below_floor =
+        shrinks && wanted.len() < floor && !rules.without(Weakening::NoIsrFloor);
+    if !are_all_eligible || !wanted.contains(&request.leader) || falls_below_floor {
         return None;
     }
+
     let mut isr: Vec<_> = entry
         .replicas
         .iter()
         .filter(|id| wanted.contains(id))
         .copied()
         .collect();
+
     // Drop dead members if the ISR is now large enough without them. A member that was fenced while
     // this request was in flight stayed only because of the minimum ISR size. An idle leader would
     // never request its removal, and could not confirm its leadership while that member is in the
     // ISR.
-    for dead in entry
-        .isr
-        .iter()
-        .filter(|id| !image.is_alive(**id) && **id != request.leader)
-    {
-        if isr.len() > size(entry.floor(config)) {
-            isr.retain(|member| member != dead);
+    for id in &entry.isr {
+        let is_dead = !image.is_alive(*id) && *id != request.leader;
+        if is_dead && isr.len() > floor {
+            isr.retain(|member| member != id);
         }
     }
+
     let former_min_isr = entry
         .former_min_isr
         .filter(|_| isr.len() < size(config.min_isr));
+
     // Even an unchanged ISR increments `part_epoch`, which invalidates earlier requests. That is
     // how a leader withdraws a request to add a replica that has stopped responding. Otherwise a
     // delayed copy of that request could add the replica after the leader has stopped waiting for
@@ -353,34 +371,26 @@ pub(crate) fn reconcile(
     settled: bool,
     rules: Rules,
 ) -> Vec<Op> {
-    let none = BTreeSet::new();
+    let is_fenced = |id| {
+        let broker = image.brokers.get(&id);
+        broker.is_none_or(|broker| broker.state == BrokerState::Fenced)
+    };
+    let may_keep_leading = |id| !is_fenced(id) || rules.without(Weakening::ResumeLeaderEpoch);
+    let nobody = BTreeSet::new();
+
     let mut ops = Vec::new();
-    for (partition, _, entry) in image
-        .partitions()
-        .filter(|(partition, ..)| !awaiting.contains(partition))
-    {
-        let fenced = |id| {
-            image
-                .brokers
-                .get(&id)
-                .is_none_or(|broker| broker.state == BrokerState::Fenced)
-        };
-        if entry
-            .leader
-            .is_some_and(|id| !fenced(id) || rules.without(Weakening::ResumeLeaderEpoch))
-        {
+    for (partition, _, entry) in image.partitions() {
+        if awaiting.contains(&partition) || entry.leader.is_some_and(may_keep_leading) {
             continue;
         }
-        // A draining broker is a better leader than none.
+
+        // A broker that should be avoided, or even a draining one, is a better leader than none.
         let draining = || {
-            entry
-                .replicas
-                .iter()
-                .find(|id| image.is_alive(**id) && entry.isr.contains(id))
-                .copied()
+            let mut replicas = entry.replicas.iter().copied();
+            replicas.find(|id| image.is_alive(*id) && entry.isr.contains(id))
         };
         let successor = candidate(image, entry, avoid, rules)
-            .or_else(|| candidate(image, entry, &none, rules))
+            .or_else(|| candidate(image, entry, &nobody, rules))
             .or_else(draining);
         if successor != entry.leader {
             let mut next = entry.clone();
@@ -388,6 +398,7 @@ pub(crate) fn reconcile(
             ops.extend(changed(partition, entry, next));
         }
     }
+
     if ops.is_empty() {
         internal_topics(image, settled)
     } else {

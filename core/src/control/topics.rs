@@ -34,11 +34,11 @@ pub(super) struct NewTopic<'a> {
 }
 
 /// Returns the operations that create a topic. If the topic already exists with the same partitions
-/// and settings, it is unchanged, except that `take` replaces its owner.
+/// and settings, it is unchanged, except that `take_ownership` replaces its owner.
 pub(super) fn create(
     image: &Image,
     new: NewTopic<'_>,
-    take: bool,
+    take_ownership: bool,
     load: &mut Option<Load>,
 ) -> Result<Change, Refusal> {
     let NewTopic {
@@ -49,72 +49,79 @@ pub(super) fn create(
         leader,
     } = new;
     not_internal(name)?;
+
     if let Some((topic, entry)) = image.topic_by_name(name) {
         // If the topic has the requested id, this is a retry of the request that created it. The
         // retry succeeds even if the topic has changed since.
-        return if topic == id {
-            Ok(Change { topic, ops: vec![] })
-        } else {
-            existing(image, topic, entry, (settings, extras), take)
-        };
+        if topic == id {
+            return Ok(Change { topic, ops: vec![] });
+        }
+        return create_existing(image, topic, entry, settings, extras, take_ownership);
     }
-    let usual = if settings.replication_factor.is_none() {
-        usual_copies(image)?
-    } else {
-        0
+
+    // The default can fail in a new cluster, so it is computed only if it is used.
+    let default_factor = match settings.replication_factor {
+        None => checked_default_replication_factor(image)?,
+        Some(_) => 0,
     };
-    let (config, partitions) = (
-        &extras.apply(image, settings, settings.settled(None, usual))?,
-        settings.partitions.unwrap_or(1),
-    );
+    let config = &extras.apply(image, settings, settings.settled(None, default_factor))?;
+    let count = settings.partitions.unwrap_or(1);
+
     check_config(image, config)?;
-    check_partitions(partitions)?;
-    check_partition_quota(image, name.as_str(), partitions)?;
+    check_partitions(count)?;
+    check_partition_quota(image, name.as_str(), count)?;
     if image.topics.contains_key(&id) || image.tombstones.contains_key(&id) {
         return Err(invalid(format!("topic id {id} was used before")));
     }
+
     let load = load.get_or_insert_with(|| Load::of(image));
     if extras.replicas.is_empty() {
         load.enough_for_new(config)?;
     }
-    if let Some(wanted) = leader {
-        if !image.brokers.contains_key(&wanted) {
-            return Err(Refusal::BrokerNotFound { broker: wanted });
-        }
-        if !image.is_active(wanted) {
-            return Err(conflict(format!(
-                "broker {wanted} is not alive and can't lead; choose another one"
-            )));
-        }
+    if let Some(leader) = leader {
+        check_leader(image, leader)?;
     }
+
     let partitions = if extras.replicas.is_empty() {
-        (0..partitions)
+        // The requested leader applies only to partition 0.
+        (0..count)
             .map(|index| load.place(index, config, leader.filter(|_| index == 0)))
             .collect()
     } else {
-        load.assign(image, config, partitions, &extras.replicas)?
+        load.assign(image, config, count, &extras.replicas)?
     };
+
     let entry = Arc::new(TopicEntry {
         name: name.clone(),
         config: config.clone(),
         partitions,
         grown: false,
     });
-    check_room(image, 0, entry.bytes())?;
+    check_metadata_size(image, 0, entry.bytes())?;
+
     Ok(Change {
         topic: id,
         ops: vec![Op::AddTopic { id, entry }],
     })
 }
 
+fn check_leader(image: &Image, broker: BrokerId) -> Result<(), Refusal> {
+    if !image.brokers.contains_key(&broker) {
+        return Err(Refusal::BrokerNotFound { broker });
+    }
+    if !image.is_active(broker) {
+        return Err(conflict(format!(
+            "broker {broker} is not alive and can't lead; choose another one"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the default replication factor. Fails until all founders of a new cluster have
 /// registered.
-fn usual_copies(image: &Image) -> Result<u32, Refusal> {
-    if let Some(founder) = image
-        .voters
-        .keys()
-        .find(|id| !image.brokers.contains_key(id))
-    {
+fn checked_default_replication_factor(image: &Image) -> Result<u32, Refusal> {
+    let mut founders = image.voters.keys();
+    if let Some(founder) = founders.find(|id| !image.brokers.contains_key(id)) {
         let detail = format!(
             "broker {founder} has not joined this new cluster yet; retry in a second, or specify the replication factor"
         );
@@ -136,26 +143,30 @@ pub fn default_replication_factor(image: &Image) -> u32 {
         .clamp(1, REPLICATION_FACTOR_DEFAULT)
 }
 
-fn existing(
+/// Handles a request to create a topic that exists. It succeeds if it asks for what is there.
+fn create_existing(
     image: &Image,
     topic: TopicId,
     entry: &TopicEntry,
-    (settings, extras): (&TopicSettings, &Extras),
-    take: bool,
+    settings: &TopicSettings,
+    extras: &Extras,
+    take_ownership: bool,
 ) -> Result<Change, Refusal> {
     let config = extras.apply(image, settings, settings.settled(Some(&entry.config), 0))?;
     if settings.owner.is_some() {
-        check_claim(entry, config.owner.as_ref(), None, take)?;
+        check_claim(entry, config.owner.as_ref(), None, take_ownership)?;
     }
+
+    // The owner has its own check above, and does not count as a difference.
     let wanted = TopicConfig {
         owner: entry.config.owner.clone(),
         ..config.clone()
     };
     let mut differs = changed_settings(&entry.config, &wanted);
-    if settings
+    let has_other_count = settings
         .partitions
-        .is_some_and(|count| entry.partitions.len() != size(count))
-    {
+        .is_some_and(|count| entry.partitions.len() != size(count));
+    if has_other_count {
         differs.insert(0, "partitions".to_owned());
     }
     if !differs.is_empty() {
@@ -165,19 +176,16 @@ fn existing(
         });
     }
     check_config(image, &config)?;
-    let taken = take && settings.owner.is_some() && config.owner != entry.config.owner;
-    let owned = TopicConfig {
-        owner: config.owner.clone(),
-        ..entry.config.clone()
-    };
-    let ops = taken.then_some(Op::SetTopicConfig {
-        id: topic,
-        config: owned,
-    });
-    Ok(Change {
-        topic,
-        ops: ops.into_iter().collect(),
-    })
+
+    let mut ops = Vec::new();
+    if take_ownership && settings.owner.is_some() && config.owner != entry.config.owner {
+        let config = TopicConfig {
+            owner: config.owner,
+            ..entry.config.clone()
+        };
+        ops.push(Op::SetTopicConfig { id: topic, config });
+    }
+    Ok(Change { topic, ops })
 }
 
 /// Returns the operations that change a topic's settings and add partitions. Settings that the
@@ -185,21 +193,24 @@ fn existing(
 pub(super) fn alter(
     image: &Image,
     name: &TopicName,
-    (change, extras): (&TopicSettings, &Extras),
+    change: &TopicSettings,
+    extras: &Extras,
     owner_uid: Option<&str>,
-    take: bool,
+    take_ownership: bool,
 ) -> Result<Change, Refusal> {
     let (topic, entry) = ours(image, name)?;
     check_uid(entry, owner_uid)?;
     if let Some(claimed) = &change.owner {
-        check_claim(entry, claimed.as_ref(), owner_uid, take)?;
+        check_claim(entry, claimed.as_ref(), owner_uid, take_ownership)?;
     }
+
     let wanted = extras.apply(image, change, change.settled(Some(&entry.config), 0))?;
     let mut ops = Vec::new();
     if wanted != entry.config {
         check_config(image, &wanted)?;
-        let copies = |config: &TopicConfig| (config.replication_factor, config.min_isr);
-        if copies(&wanted) != copies(&entry.config) {
+        let changes_replication = wanted.replication_factor != entry.config.replication_factor
+            || wanted.min_isr != entry.config.min_isr;
+        if changes_replication {
             ops.extend(moves::resize(image, topic, entry, &wanted)?);
         }
         ops.push(Op::SetTopicConfig {
@@ -207,6 +218,7 @@ pub(super) fn alter(
             config: wanted.clone(),
         });
     }
+
     if let Some(count) = change.partitions {
         check_partitions(count)?;
         let present = u32::try_from(entry.partitions.len()).expect("partitions are bounded");
@@ -232,7 +244,9 @@ pub(super) fn alter(
             });
         }
     }
+
     if !ops.is_empty() {
+        // Estimate the new size, with existing partitions standing in for the added ones.
         let count = change.partitions.map_or(entry.partitions.len(), size);
         let partitions = entry
             .partitions
@@ -247,14 +261,14 @@ pub(super) fn alter(
             partitions,
             grown: entry.grown,
         };
-        check_room(image, entry.bytes(), after.bytes())?;
+        check_metadata_size(image, entry.bytes(), after.bytes())?;
     }
     Ok(Change { topic, ops })
 }
 
 /// Rejects a change that would make the metadata too large. The size is limited because all brokers
 /// exchange and write the metadata with each change.
-fn check_room(image: &Image, before: usize, after: usize) -> Result<(), Refusal> {
+fn check_metadata_size(image: &Image, before: usize, after: usize) -> Result<(), Refusal> {
     let total = image.bytes() + after.saturating_sub(before);
     if after <= before || total <= METADATA_BYTES_MAX {
         return Ok(());
@@ -276,15 +290,20 @@ pub(super) fn delete(
 ) -> Result<Change, Refusal> {
     let (topic, entry) = ours(image, name)?;
     check_uid(entry, owner_uid)?;
-    if let Some(said) = empty {
-        let led = entry
+
+    if let Some(reports) = empty {
+        let current = entry
             .partitions
             .iter()
             .map(|partition| (partition.leader, partition.leader_epoch));
-        if !led.eq(said.iter().map(|(leader, epoch)| (Some(*leader), *epoch))) {
+        let reported = reports
+            .iter()
+            .map(|(leader, epoch)| (Some(*leader), *epoch));
+        if !current.eq(reported) {
             return Err(Refusal::LeadersMoved { name: name.clone() });
         }
     }
+
     Ok(Change {
         topic,
         ops: vec![Op::DeleteTopic { id: topic }],
@@ -296,7 +315,7 @@ fn uid(owner: Option<&Value>) -> Option<&str> {
     owner?.get("uid")?.as_str()
 }
 
-fn owned(entry: &TopicEntry) -> Refusal {
+fn owned_by_other(entry: &TopicEntry) -> Refusal {
     let owner = entry.config.owner.clone().unwrap_or_default();
     Refusal::TopicOwned {
         name: entry.name.clone(),
@@ -307,15 +326,16 @@ fn owned(entry: &TopicEntry) -> Refusal {
 /// Rejects a request if the topic's owner differs from `expected`. A topic that does not exist has
 /// no owner.
 pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<(), Refusal> {
-    image
-        .topic_by_name(name)
-        .map_or(Ok(()), |(_, entry)| check_uid(entry, Some(expected)))
+    match image.topic_by_name(name) {
+        Some((_, entry)) => check_uid(entry, Some(expected)),
+        None => Ok(()),
+    }
 }
 
 /// Rejects a request if the topic's owner differs from `expected`.
 fn check_uid(entry: &TopicEntry, expected: Option<&str>) -> Result<(), Refusal> {
     match (uid(entry.config.owner.as_ref()), expected) {
-        (Some(stored), Some(expected)) if stored != expected => Err(owned(entry)),
+        (Some(stored), Some(expected)) if stored != expected => Err(owned_by_other(entry)),
         _ => Ok(()),
     }
 }
@@ -326,16 +346,18 @@ fn check_claim(
     entry: &TopicEntry,
     claimed: Option<&Value>,
     owner_uid: Option<&str>,
-    take: bool,
+    take_ownership: bool,
 ) -> Result<(), Refusal> {
-    let Some(stored) = uid(entry.config.owner.as_ref()).filter(|_| !take) else {
+    let Some(stored) = uid(entry.config.owner.as_ref()) else {
         return Ok(());
     };
-    let given_up = claimed.is_none() && owner_uid == Some(stored);
-    if given_up || uid(claimed) == Some(stored) {
+
+    let is_given_up = claimed.is_none() && owner_uid == Some(stored);
+    let keeps_owner = uid(claimed) == Some(stored);
+    if take_ownership || is_given_up || keeps_owner {
         Ok(())
     } else {
-        Err(owned(entry))
+        Err(owned_by_other(entry))
     }
 }
 
@@ -347,25 +369,27 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
             detail: detail.to_owned(),
         });
     }
-    let (wanted, floor) = (config.replication_factor, config.min_isr);
-    if !(1..=REPLICATION_FACTOR_MAX).contains(&wanted) {
+
+    let factor = config.replication_factor;
+    let min_isr = config.min_isr;
+    if !(1..=REPLICATION_FACTOR_MAX).contains(&factor) {
         return Err(invalid(format!(
-            "replication_factor is {wanted}, use 1 to {REPLICATION_FACTOR_MAX}"
+            "replication_factor is {factor}, use 1 to {REPLICATION_FACTOR_MAX}"
         )));
     }
-    if !(1..=wanted).contains(&floor) {
+    if !(1..=factor).contains(&min_isr) {
         return Err(invalid(format!(
-            "min_isr is {floor}, but must be between 1 and the replication factor, \
-            {wanted}"
+            "min_isr is {min_isr}, but must be between 1 and the replication factor, {factor}"
         )));
     }
-    let most = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a size fits 64 bits");
+
+    let limit = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a size fits 64 bits");
     if config
         .max_record_bytes
-        .is_some_and(|bytes| !(1..=most).contains(&bytes))
+        .is_some_and(|bytes| !(1..=limit).contains(&bytes))
     {
         return Err(invalid(format!(
-            "max_record_bytes must be at least 1 and at most {most}, the limit for all topics"
+            "max_record_bytes must be at least 1 and at most {limit}, the limit for all topics"
         )));
     }
     if config.allows_large_records() && image.feature_level < LARGE_RECORD_LEVEL {
@@ -375,16 +399,19 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
         );
         return Err(Refusal::NotYet { detail });
     }
-    for (name, kept) in [
+
+    let retentions = [
         ("retention_ms", config.retention_ms),
         ("retention_bytes", config.retention_bytes),
-    ] {
-        if kept == Some(0) {
+    ];
+    for (name, retention) in retentions {
+        if retention == Some(0) {
             return Err(invalid(format!(
                 "{name} is 0, which would keep nothing: use 1 or more, or null for no limit"
             )));
         }
     }
+
     let Some(owner) = &config.owner else {
         return Ok(());
     };

@@ -26,13 +26,13 @@ pub(super) async fn command(
     image: &Image,
     change: &Change,
 ) -> ServiceResult<Command> {
-    Ok(match change.clone() {
+    let command = match change.clone() {
         Change::Topic {
             name,
             owner_uid,
             change,
             extras,
-        } => topic_command(service, image, name, owner_uid, (*change, extras)).await?,
+        } => topic_command(service, image, name, owner_uid, *change, extras).await?,
         Change::SetTenant(name, tenant) => Command::SetTenant {
             name,
             tenant: Some(tenant),
@@ -65,7 +65,8 @@ pub(super) async fn command(
         }
         Change::RecordBackup(at_ms) => Command::RecordBackup { at_ms },
         Change::SetAccountKeys(keys) => Command::SetAccountKeys { keys },
-    })
+    };
+    Ok(command)
 }
 
 async fn topic_command(
@@ -73,10 +74,11 @@ async fn topic_command(
     image: &Image,
     name: TopicName,
     owner_uid: Option<String>,
-    (change, extras): (TopicChange, Extras),
+    change: TopicChange,
+    extras: Extras,
 ) -> ServiceResult<Command> {
-    let owned = name.clone();
-    let extended = |wanted| {
+    let owned_topic = name.clone();
+    let with_extras = |wanted| {
         if extras.is_empty() {
             wanted
         } else {
@@ -86,6 +88,8 @@ async fn topic_command(
             }
         }
     };
+
+    // `AlterTopic` and `DeleteTopic` check the owner themselves, and so return early.
     let wanted = match change {
         TopicChange::Create {
             request,
@@ -102,7 +106,7 @@ async fn topic_command(
             settings,
             take_ownership,
         } => {
-            return Ok(extended(Command::AlterTopic {
+            return Ok(with_extras(Command::AlterTopic {
                 name,
                 change: settings,
                 owner_uid,
@@ -115,7 +119,7 @@ async fn topic_command(
             } else {
                 None
             };
-            return Ok(extended(Command::DeleteTopic {
+            return Ok(with_extras(Command::DeleteTopic {
                 name,
                 owner_uid,
                 empty,
@@ -143,10 +147,11 @@ async fn topic_command(
             unclean,
         },
     };
-    let wanted = extended(wanted);
+
+    let wanted = with_extras(wanted);
     Ok(match owner_uid {
         Some(owner_uid) => Command::ForOwner {
-            name: owned,
+            name: owned_topic,
             owner_uid,
             wanted: Box::new(wanted),
         },
@@ -161,37 +166,39 @@ fn check_addition(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceR
     if !image.brokers.contains_key(&broker) {
         return Err(refusal(&Refusal::BrokerNotFound { broker }));
     }
-    if entry
+
+    let is_on_all = entry
         .partitions
         .iter()
-        .all(|partition| holds(partition, broker))
-    {
-        let owner = entry
-            .partitions
-            .first()
-            .is_some_and(|first| first.leader == Some(broker));
-        let what = if owner {
-            "already the owner"
-        } else {
-            "already a replica"
-        };
-        return Err(ServiceError::new(
-            ErrorCode::InvalidReplicas,
-            format!("Broker {broker} is {what} of topic {name}"),
-        ));
+        .all(|partition| holds(partition, broker));
+    if !is_on_all {
+        return Ok(());
     }
-    Ok(())
+
+    // In this API, the owner is the broker that leads partition 0.
+    let first = entry.partitions.first();
+    let role = if first.is_some_and(|first| first.leader == Some(broker)) {
+        "the owner"
+    } else {
+        "a replica"
+    };
+    Err(ServiceError::new(
+        ErrorCode::InvalidReplicas,
+        format!("Broker {broker} is already {role} of topic {name}"),
+    ))
 }
 
 fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceResult<()> {
     let (id, entry) = image
         .topic_by_name(name)
         .ok_or_else(|| topic_not_found(name.as_str()))?;
+
     let first = image.partition(TopicPartition {
         topic: id,
         partition: 0,
     });
     let refused = |text: String| Err(ServiceError::new(ErrorCode::InvalidReplicas, text));
+
     if first.is_some_and(|first| first.leader == Some(broker)) {
         return refused(
             "Cannot remove the owner. Reassign ownership first. Here, the owner means the broker that \
@@ -199,11 +206,12 @@ fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceRe
                 .to_owned(),
         );
     }
-    if !entry
+
+    let is_on_any = entry
         .partitions
         .iter()
-        .any(|partition| holds(partition, broker))
-    {
+        .any(|partition| holds(partition, broker));
+    if !is_on_any {
         return refused(format!("Broker {broker} is not a replica of topic {name}"));
     }
     Ok(())
