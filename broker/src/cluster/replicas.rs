@@ -21,8 +21,8 @@ use pubsub_core::control::{Input as ControlInput, Ticket};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::limits::{INBOX_MAX, INFLIGHT_BYTES_MAX};
 use pubsub_core::partition::{
-    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, Replicas, RequestId,
-    WriteId,
+    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, ReplicaWrite, Replicas,
+    RequestId, WriteId,
 };
 use pubsub_core::record::Batch;
 use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
@@ -113,17 +113,20 @@ impl ReplicasHandle {
         timeout: Duration,
     ) -> Result<impl Future<Output = AppendResult> + Send + use<>, AppendError> {
         let deadline = Instant::now() + timeout;
-        let weight = u32::try_from(batch.bytes().len()).expect("batches are bounded by limits");
-        let (permit, slot) = match (
-            self.bytes.clone().try_acquire_many_owned(weight),
-            self.inbox.try_reserve(),
-        ) {
+        let bytes = u32::try_from(batch.bytes().len()).expect("batches are bounded by limits");
+
+        let free_permit = self.bytes.clone().try_acquire_many_owned(bytes);
+        let free_slot = self.inbox.try_reserve();
+        let (permit, slot) = match (free_permit, free_slot) {
             (Ok(permit), Ok(slot)) => (permit, slot),
             partial => {
+                // Release whichever was available, because the wait acquires both again.
                 drop(partial);
-                Box::pin(self.await_capacity(weight, deadline)).await?
+                Box::pin(self.await_capacity(bytes, deadline)).await?
             }
         };
+
+        // From here on, a publisher that disconnects changes nothing.
         let (reply, outcome) = oneshot::channel();
         slot.send(ToReplicas::Append {
             partition,
@@ -133,38 +136,35 @@ impl ReplicasHandle {
             permit,
             reply,
         });
+
         Ok(async move {
             match tokio::time::timeout_at(deadline, outcome).await {
-                Err(_) => Err(AppendError::TimedOut),
-                Ok(Err(_)) => Err(AppendError::Unknown),
                 Ok(Ok(outcome)) => outcome,
+                // The task dropped the reply, perhaps after it had appended the records.
+                Ok(Err(_)) => Err(AppendError::Unknown),
+                Err(_) => Err(AppendError::TimedOut),
             }
         })
     }
 
+    /// Waits for space in the in-flight budget, and then in the inbox.
     async fn await_capacity(
         &self,
         bytes: u32,
         deadline: Instant,
     ) -> Result<(OwnedSemaphorePermit, mpsc::Permit<'_, ToReplicas>), AppendError> {
-        let both = async {
-            let permit = self
-                .bytes
-                .clone()
-                .acquire_many_owned(bytes)
-                .await
-                .expect("the semaphore is never closed");
-            Ok((
-                permit,
-                self.inbox
-                    .reserve()
-                    .await
-                    .map_err(|_| AppendError::NotLeader { leader: None })?,
-            ))
+        let acquire = async {
+            let permit = self.bytes.clone().acquire_many_owned(bytes).await;
+            let permit = permit.expect("the semaphore is never closed");
+
+            // The inbox is closed only if this broker is stopping.
+            let slot = self.inbox.reserve().await;
+            let slot = slot.map_err(|_| AppendError::NotLeader { leader: None })?;
+            Ok((permit, slot))
         };
-        tokio::time::timeout_at(deadline, both)
-            .await
-            .unwrap_or(Err(AppendError::Overloaded))
+
+        let acquired = tokio::time::timeout_at(deadline, acquire).await;
+        acquired.unwrap_or(Err(AppendError::Overloaded))
     }
 
     /// Like [`ReplicasHandle::hand_over`], but also waits for the acknowledgement.
@@ -179,9 +179,10 @@ impl ReplicasHandle {
         only_if: OnlyIf,
         timeout: Duration,
     ) -> AppendResult {
-        self.hand_over(partition, batch, acks, only_if, timeout)
-            .await?
-            .await
+        let acknowledgement = self
+            .hand_over(partition, batch, acks, only_if, timeout)
+            .await?;
+        acknowledgement.await
     }
 
     /// Returns whether this broker is confirmed to lead a partition in `leader_epoch`, meaning that
@@ -197,32 +198,26 @@ impl ReplicasHandle {
         timeout: Duration,
     ) -> bool {
         let (reply, leads) = oneshot::channel();
-        let ask = async {
-            self.inbox
-                .send(ToReplicas::Confirm {
-                    partition,
-                    leader_epoch,
-                    reply,
-                })
-                .await
-                .ok()?;
+        let confirmation = async {
+            let message = ToReplicas::Confirm {
+                partition,
+                leader_epoch,
+                reply,
+            };
+            self.inbox.send(message).await.ok()?;
             leads.await.ok()
         };
-        tokio::time::timeout(timeout, ask)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or(false)
+
+        let outcome = tokio::time::timeout(timeout, confirmation).await;
+        matches!(outcome, Ok(Some(true)))
     }
 
     /// Returns the last batch of each producer that a replica remembers; `None` if this broker is
     /// stopping.
     pub(crate) async fn producers(&self, partition: TopicPartition) -> Option<Vec<ProducerBatch>> {
         let (reply, producers) = oneshot::channel();
-        self.inbox
-            .send(ToReplicas::Producers { partition, reply })
-            .await
-            .ok()?;
+        let message = ToReplicas::Producers { partition, reply };
+        self.inbox.send(message).await.ok()?;
         producers.await.ok()
     }
 
@@ -233,14 +228,12 @@ impl ReplicasHandle {
         request: ReplicateRequest,
     ) -> Option<ReplicateReply> {
         let (reply, outcome) = oneshot::channel();
-        self.inbox
-            .send(ToReplicas::Request {
-                from,
-                request,
-                reply,
-            })
-            .await
-            .ok()?;
+        let message = ToReplicas::Request {
+            from,
+            request,
+            reply,
+        };
+        self.inbox.send(message).await.ok()?;
         outcome.await.ok()
     }
 
@@ -306,6 +299,13 @@ pub(crate) struct ReplicasParts {
     pub(crate) timeout_scale: u32,
 }
 
+/// A publisher that waits for the outcome of its append.
+struct Publisher {
+    reply: oneshot::Sender<AppendResult>,
+    /// The share of the in-flight budget that its records use.
+    permit: OwnedSemaphorePermit,
+}
+
 /// The task that owns the replica state machine.
 pub(crate) struct ReplicasTask {
     parts: ReplicasParts,
@@ -313,13 +313,15 @@ pub(crate) struct ReplicasTask {
     to_self: mpsc::Sender<ToReplicas>,
     views: Views,
     signals: Signals,
+    /// The newest write that the store has synced.
     written: watch::Receiver<Option<WriteId>>,
     written_tx: watch::Sender<Option<WriteId>>,
+    /// The oldest write whose completion the state machine has not seen yet.
     next_written: u64,
-    publishers: HashMap<Ticket, (oneshot::Sender<AppendResult>, OwnedSemaphorePermit)>,
-    /// The newest write that was passed to the store. `unwritten` holds the byte permits of appends
-    /// that were acknowledged before their write completed.
+    publishers: HashMap<Ticket, Publisher>,
+    /// The newest write that was passed to the store.
     issued: Option<WriteId>,
+    /// The byte permits of appends that were acknowledged before their write completed.
     unwritten: VecDeque<(WriteId, OwnedSemaphorePermit)>,
     requests: HashMap<RequestId, oneshot::Sender<ReplicateReply>>,
     confirms: HashMap<Ticket, oneshot::Sender<bool>>,
@@ -333,20 +335,19 @@ pub(crate) struct ReplicasTask {
 /// Creates the task and its handle.
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
+
     // Queue the storage state before any replicated records can arrive. If the disk is full at
     // startup, those records would otherwise use up its reserved space.
     let storage = Input::Storage {
         healthy: !parts.store.storage_full(),
     };
-    assert!(
-        to_self
-            .try_send(ToReplicas::Input(Box::new(storage)))
-            .is_ok(),
-        "a new inbox has space"
-    );
+    let queued = to_self.try_send(ToReplicas::Input(Box::new(storage)));
+    assert!(queued.is_ok(), "a new inbox has space");
+
     let (written_tx, written) = watch::channel(None);
     let views = Views::default();
     let bytes = Arc::new(Semaphore::new(INFLIGHT_BYTES_MAX));
+
     let handle = ReplicasHandle {
         inbox: to_self.clone(),
         bytes,
@@ -354,6 +355,7 @@ pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
         gate: Gate::default(),
         signals: Signals::default(),
     };
+
     let task = ReplicasTask {
         parts,
         inbox,
@@ -384,7 +386,7 @@ impl ReplicasTask {
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut arrived = Vec::new();
         loop {
-            let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
+            let tick_at = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return Ok(()),
@@ -397,16 +399,19 @@ impl ReplicasTask {
                 }
                 changed = self.written.changed() => {
                     anyhow::ensure!(changed.is_ok(), "the store's writer ended");
-                    self.take_written().await?;
+                    self.handle_written().await?;
                 }
-                _ = self.inbox.recv_many(&mut arrived, 1_024) => self.take(&mut arrived).await?,
-                () = tokio::time::sleep_until(due.min(self.sweep_at)) => {}
+                _ = self.inbox.recv_many(&mut arrived, 1_024) => {
+                    self.handle_messages(&mut arrived).await?;
+                }
+                () = tokio::time::sleep_until(tick_at.min(self.sweep_at)) => {}
             }
+
             if Instant::now() >= self.sweep_at {
                 self.sweep();
             }
             // This is checked outside the `select!`, so that a full inbox cannot starve the timers.
-            if Instant::now() >= due {
+            if Instant::now() >= tick_at {
                 self.step(Input::Tick).await?;
             }
         }
@@ -416,44 +421,52 @@ impl ReplicasTask {
         u64::try_from(self.parts.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
+    fn new_ticket(&mut self) -> Ticket {
+        self.next_ticket += 1;
+        Ticket(self.next_ticket)
+    }
+
     /// Releases the byte permits of appends whose publishers have stopped waiting, so that a
     /// partition that can't commit does not use up the budget that all partitions share. Appends
     /// that arrived since the last sweep keep their permits, which bounds the data that waits for
     /// the store.
     fn sweep(&mut self) {
-        let seen = self.swept;
+        let swept = self.swept;
         self.publishers
-            .retain(|ticket, (reply, _)| *ticket > seen || !reply.is_closed());
+            .retain(|ticket, publisher| *ticket > swept || !publisher.reply.is_closed());
         self.confirms.retain(|_, reply| !reply.is_closed());
+
         self.report_keys();
-        self.signals
-            .unresponsive
-            .send_replace(self.parts.machine.unresponsive());
+        let unresponsive = self.parts.machine.unresponsive();
+        self.signals.unresponsive.send_replace(unresponsive);
+
         self.swept = Ticket(self.next_ticket);
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
 
     /// Handles completed writes. Writes complete in order, so all writes up to the newest reported
     /// id are complete.
-    async fn take_written(&mut self) -> anyhow::Result<()> {
+    async fn handle_written(&mut self) -> anyhow::Result<()> {
         let newest = *self.written.borrow_and_update();
         while newest.is_some_and(|id| id.0 >= self.next_written) {
             let id = WriteId(self.next_written);
             self.next_written += 1;
             self.step(Input::Written { id }).await?;
         }
-        while self
-            .unwritten
-            .pop_front_if(|(id, _)| id.0 < self.next_written)
-            .is_some()
-        {}
+
+        while let Some((id, _)) = self.unwritten.front()
+            && id.0 < self.next_written
+        {
+            self.unwritten.pop_front();
+        }
         Ok(())
     }
 
-    async fn take(&mut self, arrived: &mut Vec<ToReplicas>) -> anyhow::Result<()> {
+    /// Passes the messages from the inbox to the state machine, in their order of arrival.
+    async fn handle_messages(&mut self, arrived: &mut Vec<ToReplicas>) -> anyhow::Result<()> {
         let mut appended = false;
-        for item in arrived.drain(..) {
-            match item {
+        for message in arrived.drain(..) {
+            match message {
                 ToReplicas::Append {
                     partition,
                     batch,
@@ -462,29 +475,25 @@ impl ReplicasTask {
                     permit,
                     reply,
                 } => {
-                    let term = || {
-                        self.parts
-                            .machine
-                            .view(partition)
-                            .map(|view| view.leader_epoch)
-                    };
-                    if only_if.leader_epoch.is_some() && only_if.leader_epoch != term() {
+                    if let Some(expected) = only_if.leader_epoch
+                        && self.leader_epoch(partition) != Some(expected)
+                    {
                         // The publisher may have gone away.
                         let _ = reply.send(Err(AppendError::NotLeader { leader: None }));
                         continue;
                     }
-                    let expected_offset = only_if.log_end;
-                    self.next_ticket += 1;
-                    let ticket = Ticket(self.next_ticket);
-                    self.publishers.insert(ticket, (reply, permit));
-                    self.step(Input::Append {
+
+                    let ticket = self.new_ticket();
+                    self.publishers.insert(ticket, Publisher { reply, permit });
+
+                    let input = Input::Append {
                         ticket,
                         partition,
                         batch,
                         acks,
-                        expected_offset,
-                    })
-                    .await?;
+                        expected_offset: only_if.log_end,
+                    };
+                    self.step(input).await?;
                     appended = true;
                 }
                 ToReplicas::Restore(restore) => {
@@ -497,15 +506,15 @@ impl ReplicasTask {
                     leader_epoch,
                     reply,
                 } => {
-                    self.next_ticket += 1;
-                    let ticket = Ticket(self.next_ticket);
+                    let ticket = self.new_ticket();
                     self.confirms.insert(ticket, reply);
-                    self.step(Input::Confirm {
+
+                    let input = Input::Confirm {
                         ticket,
                         partition,
                         leader_epoch,
-                    })
-                    .await?;
+                    };
+                    self.step(input).await?;
                 }
                 ToReplicas::Producers { partition, reply } => {
                     // The caller may have gone away.
@@ -516,21 +525,26 @@ impl ReplicasTask {
                     request,
                     reply,
                 } => {
-                    self.next_ticket += 1;
-                    let id = RequestId(self.next_ticket);
+                    let id = RequestId(self.new_ticket().0);
                     self.requests.insert(id, reply);
                     self.step(Input::Request { id, from, request }).await?;
                 }
                 ToReplicas::Input(input) => self.step(*input).await?,
             }
         }
+
+        // The state machine only gathers appends until this flush, so that it can merge all those
+        // of a partition into one batch.
         if appended {
-            self.step(Input::Flush {
-                now_ms: crate::clock::trusted_ms(),
-            })
-            .await?;
+            let now_ms = crate::clock::trusted_ms();
+            self.step(Input::Flush { now_ms }).await?;
         }
         Ok(())
+    }
+
+    fn leader_epoch(&self, partition: TopicPartition) -> Option<LeaderEpoch> {
+        let view = self.parts.machine.view(partition)?;
+        Some(view.leader_epoch)
     }
 
     async fn step(&mut self, input: Input) -> anyhow::Result<()> {
@@ -543,20 +557,7 @@ impl ReplicasTask {
 
     async fn perform(&mut self, action: Action) -> anyhow::Result<()> {
         match action {
-            Action::Write { id, writes } => {
-                let (written, counts) = (self.written_tx.clone(), self.signals.writes.clone());
-                counts.start();
-                let done = move |id| {
-                    counts.finish();
-                    written.send_replace(Some(id));
-                };
-                self.parts
-                    .store
-                    .write(id, writes, done)
-                    .await
-                    .context("hand a write to the store")?;
-                self.issued = Some(id);
-            }
+            Action::Write { id, writes } => self.write(id, writes).await?,
             Action::Push { to, request } => self.push(to, request),
             Action::Load {
                 to,
@@ -570,19 +571,7 @@ impl ReplicasTask {
                     let _ = waiting.send(reply);
                 }
             }
-            Action::Acked { ticket, result } => {
-                if let Some((reply, permit)) = self.publishers.remove(&ticket) {
-                    // The publisher may have gone away. Its records remain in the log.
-                    let _ = reply.send(result);
-                    // With `acks=none`, the response is sent while the records are still in memory,
-                    // so the permit is held until they are written.
-                    self.unwritten.extend(
-                        self.issued
-                            .filter(|id| id.0 >= self.next_written)
-                            .map(|id| (id, permit)),
-                    );
-                }
-            }
+            Action::Acked { ticket, result } => self.respond_to_publisher(ticket, result),
             Action::Confirmed { ticket, leads } => {
                 if let Some(reply) = self.confirms.remove(&ticket) {
                     // The caller may have gone away.
@@ -592,10 +581,8 @@ impl ReplicasTask {
             Action::Visible { partition, view } => self.views.set(partition, view),
             Action::AlterIsr(change) => {
                 // If the inbox is full, the request is dropped and the state machine retries.
-                let _ = self
-                    .parts
-                    .control
-                    .try_send(ToControl::Input(ControlInput::AlterIsr(change)));
+                let message = ToControl::Input(ControlInput::AlterIsr(change));
+                let _ = self.parts.control.try_send(message);
             }
             // There is no receiver once the process is exiting.
             Action::Notify { to, notice } => drop(self.signals.notices.send((to, notice))),
@@ -616,19 +603,55 @@ impl ReplicasTask {
         Ok(())
     }
 
+    /// Queues a write at the store, without waiting for its sync. Its completion arrives through
+    /// `written`.
+    async fn write(&mut self, id: WriteId, writes: Vec<ReplicaWrite>) -> anyhow::Result<()> {
+        let written = self.written_tx.clone();
+        let counts = self.signals.writes.clone();
+        counts.start();
+        let on_synced = move |id| {
+            counts.finish();
+            written.send_replace(Some(id));
+        };
+
+        let queued = self.parts.store.write(id, writes, on_synced).await;
+        queued.context("hand a write to the store")?;
+        self.issued = Some(id);
+        Ok(())
+    }
+
+    fn respond_to_publisher(&mut self, ticket: Ticket, result: AppendResult) {
+        let Some(Publisher { reply, permit }) = self.publishers.remove(&ticket) else {
+            return;
+        };
+
+        // The publisher may have gone away. Its records remain in the log.
+        let _ = reply.send(result);
+
+        // With `acks=none`, the response is sent while the records are still in memory, so the
+        // permit is held until they are written.
+        if let Some(newest) = self.issued
+            && newest.0 >= self.next_written
+        {
+            self.unwritten.push_back((newest, permit));
+        }
+    }
+
+    /// Passes a replication request to the follower's pusher, which the first request starts.
     fn push(&mut self, to: BrokerId, request: ReplicateRequest) {
         let link = self.links.entry(to).or_insert_with(|| {
             let (link, requests) = mpsc::channel(1);
-            let task = Pusher {
+            let pusher = Pusher {
                 to,
                 links: self.parts.links.clone(),
                 replicas: self.to_self.clone(),
                 metrics: self.parts.metrics.clone(),
                 timeout: Duration::from_secs(2) * self.parts.timeout_scale,
             };
-            tokio::spawn(task.run(requests));
+            tokio::spawn(pusher.run(requests));
             link
         });
+
         if link.try_send(request).is_err() {
             debug_assert!(
                 false,
@@ -638,24 +661,28 @@ impl ReplicasTask {
         }
     }
 
+    /// Reads batches for a follower in a separate task, so that the disk does not delay other
+    /// partitions.
     fn load(&self, to: BrokerId, partition: TopicPartition, from: Offset, bytes_max: usize) {
         let store = self.parts.store.clone();
         let replicas = self.to_self.clone();
+
         tokio::spawn(async move {
-            let batches = store.read(partition, from, Offset::MAX, bytes_max).await.unwrap_or_else(|error| {
+            let read = store.read(partition, from, Offset::MAX, bytes_max).await;
+            let batches = read.unwrap_or_else(|error| {
                 tracing::error!(%partition, from, %error, "the log could not be read for a follower");
                 vec![]
             });
+
             // The send result can be ignored, because the replica task exits only when the process
             // does.
-            let _ = replicas
-                .send(ToReplicas::Input(Box::new(Input::Loaded {
-                    to,
-                    partition,
-                    from,
-                    batches,
-                })))
-                .await;
+            let loaded = Input::Loaded {
+                to,
+                partition,
+                from,
+                batches,
+            };
+            let _ = replicas.send(ToReplicas::Input(Box::new(loaded))).await;
         });
     }
 }

@@ -46,25 +46,31 @@ impl Conversation {
     pub(super) fn fetch(
         &self,
         request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
+        mut response: Writer,
+        version: i16,
     ) -> Result<Reply, Ended> {
-        let asked = requests::Fetch::read(request, v)?;
-        if asked.is_incremental {
-            return Ok(Either::Left(now(to, |to| {
-                answers::fetch(to, v, 0, Code::FetchSessionIdNotFound, &[])
-            })));
+        let fetch = requests::Fetch::read(request, version)?;
+        if fetch.is_incremental {
+            // Brokers keep no fetch sessions. This error makes the client send a full request.
+            let refusal = now(response, |response| {
+                answers::fetch(response, version, 0, Code::FetchSessionIdNotFound, &[])
+            });
+            return Ok(Either::Left(refusal));
         }
-        let mut wait = millis(asked.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
-        let bytes_max = usize::try_from(asked.bytes_max)
+
+        let mut wait = millis(fetch.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
+        let bytes_max = usize::try_from(fetch.bytes_max)
             .unwrap_or(0)
             .min(POLL_BYTES_MAX);
-        let bytes_min = usize::try_from(asked.bytes_min)
+        let bytes_min = usize::try_from(fetch.bytes_min)
             .unwrap_or(0)
             .min(bytes_max.max(1));
-        let (mut topics, mut wanted, isolation) =
-            (Vec::<Topic>::new(), Vec::new(), asked.isolation);
-        let asked = each(asked.topics, |name, index, from| {
+        let isolation = fetch.isolation;
+
+        let mut topics = Vec::<Topic>::new();
+        let mut wanted = Vec::new();
+        let resolved = each(fetch.topics, |name, index, from| {
+            // An error is reported at once, without waiting for the other partitions.
             let (topic, at) = self
                 .place(name, index)
                 .inspect_err(|_| wait = Duration::ZERO)?;
@@ -77,8 +83,11 @@ impl Conversation {
         if bytes_min == 0 || wanted.is_empty() {
             wait = Duration::ZERO;
         }
-        let ((service, cx), until) = (self.caller(), Instant::now() + wait);
-        let (only_here, throttle) = (self.kafka.outside.is_none(), self.throttle.clone());
+
+        let (service, cx) = self.caller();
+        let until = Instant::now() + wait;
+        let only_here = self.kafka.outside.is_none();
+        let throttle = self.throttle.clone();
         let reply = async move {
             let (fetched, lease) = fetched(
                 &service,
@@ -89,26 +98,30 @@ impl Conversation {
                 (isolation, only_here),
             )
             .await;
+
+            // `fetched` has one result for each partition that was resolved, in the same order.
             let mut fetched = fetched.into_iter();
-            let mut answer = |(index, found): (i32, Result<(), Code>)| {
-                (
-                    index,
-                    found.map_or_else(refused, |()| fetched.next().unwrap_or_default()),
-                )
+            let mut result_of = |(index, resolution): (i32, Result<(), Code>)| match resolution {
+                Ok(()) => (index, fetched.next().unwrap_or_default()),
+                Err(code) => (index, refused(code)),
             };
-            let all = asked
-                .into_iter()
-                .map(|(name, of)| (name, of.into_iter().map(&mut answer).collect()));
+            let results = resolved.into_iter().map(|(name, partitions)| {
+                let partitions = partitions.into_iter().map(&mut result_of);
+                (name, partitions.collect())
+            });
+
             let names = topics.iter().map(|topic| topic.name.as_str());
-            let throttle_ms = throttle.mute(service.throttle(&cx, names, Rate::Read));
+            let exceeded = service.throttle(&cx, names, Rate::Read);
+            let throttle_ms = throttle.mute(exceeded);
+
             answers::fetch(
-                &mut to,
-                v,
+                &mut response,
+                version,
                 throttle_ms,
                 Code::None,
-                &all.collect::<Vec<_>>(),
+                &results.collect::<Vec<_>>(),
             );
-            lease.send(to.finish().into())
+            lease.send(response.finish().into())
         };
         Ok(Either::Right(reply.boxed()))
     }
@@ -127,52 +140,54 @@ pub(crate) async fn fetched(
     until: Instant,
     (isolation, only_here): (Isolation, bool),
 ) -> (Vec<Fetched>, Lease) {
-    let cursors = wanted.iter().map(|(at, from)| Cursor {
-        bytes_max: usize::try_from(from.bytes_max).unwrap_or(0).max(1),
-        leader_epoch: u32::try_from(from.leader_epoch)
-            .ok()
-            .filter(|_| only_here)
-            .map(LeaderEpoch),
-        ..Cursor::new(*at, Offset::try_from(from.offset).unwrap_or(Offset::MAX))
+    let cursors = wanted.iter().map(|(at, from)| {
+        let offset = Offset::try_from(from.offset).unwrap_or(Offset::MAX);
+        let leader_epoch = u32::try_from(from.leader_epoch).ok().map(LeaderEpoch);
+        Cursor {
+            bytes_max: usize::try_from(from.bytes_max).unwrap_or(0).max(1),
+            leader_epoch: leader_epoch.filter(|_| only_here),
+            ..Cursor::new(*at, offset)
+        }
     });
+    let cursors: Vec<_> = cursors.collect();
     let reading = Reading {
         only_here,
         isolation,
         bytes_max: bytes_max.max(1),
         ..Reading::exact(service, topics, cx)
     };
-    let cursors: Vec<_> = cursors.collect();
+
     if bytes_min > 1 && Instant::now() < until {
         reading.await_bytes(&cursors, bytes_min as u64, until).await;
     }
     let filled = reading.each(cursors, until).await;
-    let (mut left, mut results) = (filled.bytes_max, HashMap::with_capacity(wanted.len()));
-    results.extend(
-        filled
-            .pages
-            .iter()
-            .map(|(cursor, page)| (cursor.at, converted(cursor, page, isolation, &mut left))),
-    );
-    results.extend(
-        filled
-            .failed
-            .iter()
-            .map(|(cursor, error)| (cursor.at, refused(topic_code(error)))),
-    );
-    let result = |at| {
-        results
-            .remove(at)
-            .unwrap_or_else(|| refused(Code::InvalidRequest))
-    };
-    (
-        wanted.iter().map(|(at, _)| at).map(result).collect(),
-        filled.lease,
-    )
+
+    let mut bytes_left = filled.bytes_max;
+    let mut by_partition = HashMap::with_capacity(wanted.len());
+    for (cursor, page) in &filled.pages {
+        let converted = convert_page(cursor, page, isolation, &mut bytes_left);
+        by_partition.insert(cursor.at, converted);
+    }
+    for (cursor, error) in &filled.failed {
+        by_partition.insert(cursor.at, refused(topic_code(error)));
+    }
+
+    // A partition that the request lists twice has its result only the first time.
+    let results = wanted.iter().map(|(at, _)| {
+        let result = by_partition.remove(at);
+        result.unwrap_or_else(|| refused(Code::InvalidRequest))
+    });
+    (results.collect(), filled.lease)
 }
 
-/// Converts the batches of a page to Kafka's format, until the `left` bytes remaining in the
-/// response are used up.
-fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usize) -> Fetched {
+/// Converts the batches of a page to Kafka's format, until the bytes left in the response are used
+/// up.
+fn convert_page(
+    cursor: &Cursor,
+    page: &Page,
+    isolation: Isolation,
+    bytes_left: &mut usize,
+) -> Fetched {
     if let Err(code) = check_epoch(cursor.leader_epoch, page.leader_epoch) {
         return refused(code);
     }
@@ -181,13 +196,17 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
     } else {
         Code::OffsetOutOfRange
     };
-    let (mut batches, mut bytes, mut end) = (Vec::new(), 0, 0);
+
+    let mut batches = Vec::new();
+    let mut bytes = 0;
+    let mut end = 0;
     for batch in page.batches.iter().filter(|_| code == Code::None) {
         // Check the size limit again, because batches that were compressed for HTTP grow many times
         // larger when they are converted.
-        if bytes >= cursor.bytes_max.min(*left) {
+        if bytes >= cursor.bytes_max.min(*bytes_left) {
             break;
         }
+
         end = batch.end_offset();
         let Ok(batch) = batch.to_kafka() else {
             return refused(Code::CorruptMessage);
@@ -195,24 +214,21 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
         bytes += batch.len();
         batches.push(batch);
     }
-    *left = left.saturating_sub(bytes);
+    *bytes_left = bytes_left.saturating_sub(bytes);
+
+    // List only the aborted transactions that begin before the end of the returned batches.
     let aborted = page
         .aborted
         .iter()
         .copied()
         .filter(|aborted| aborted.first_offset < end);
     let aborted = (isolation == Isolation::ReadCommitted).then(|| aborted.collect());
-    let Page {
-        high_watermark,
-        last_stable,
-        log_start,
-        ..
-    } = *page;
+
     Fetched {
         code,
-        high_watermark,
-        log_start,
-        last_stable,
+        high_watermark: page.high_watermark,
+        log_start: page.log_start,
+        last_stable: page.last_stable,
         aborted,
         batches,
     }

@@ -7,7 +7,7 @@ use super::outside::is_early;
 use super::{Begun, Conversation, Kafka, millis, topic_code};
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
-use crate::service::publish::Appending;
+use crate::service::publish::{AppendOptions, Appending};
 use crate::service::topics::Topic;
 use crate::service::transactions::Confirmed;
 use futures::FutureExt;
@@ -18,7 +18,7 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::transactions::producer_of;
 use pubsub_core::kafka::{Code, requests};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
-use pubsub_core::partition::{Acks, AppendError, Appended};
+use pubsub_core::partition::{Acks, AppendError};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{
     Batch, KAFKA_LEVEL, KafkaBatchError, LARGE_KAFKA_LEVEL, Producer, check_record_size,
@@ -59,7 +59,7 @@ struct Pending {
 }
 
 /// A batch in flight, or the result with which it was rejected.
-type Way = Result<Pending, Produced>;
+type Submitted = Result<Pending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
     Produced {
@@ -69,7 +69,7 @@ fn refused(code: Code, why: impl Into<String>) -> Produced {
     }
 }
 
-fn unknown(name: &str, index: i32) -> Produced {
+fn unknown_partition(name: &str, index: i32) -> Produced {
     refused(
         Code::UnknownTopicOrPartition,
         format!("there is no partition {name}/{index}"),
@@ -85,138 +85,156 @@ impl Conversation {
     pub(super) async fn produce(
         &mut self,
         request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
+        mut response: Writer,
+        version: i16,
     ) -> Begun {
-        let asked = requests::Produce::read(request)?;
-        let acks = match asked.acks {
+        let produce = requests::Produce::read(request)?;
+        let acks = match produce.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
             1 => Some(Acks::Leader),
             _ => None,
         };
-        let timeout = millis(
-            asked.timeout_ms,
-            Duration::from_millis(REQUEST_TIMEOUT_MS_MAX),
-        );
-        let verdict = self.verify(&asked, v).await;
-        let mut ways = Vec::new();
-        for (name, partitions) in asked.topics {
-            let mut begun = Vec::with_capacity(partitions.len());
+        let timeout_max = Duration::from_millis(REQUEST_TIMEOUT_MS_MAX);
+        let timeout = millis(produce.timeout_ms, timeout_max);
+        let forward = self.kafka.outside.is_some();
+        let options = acks.map(|acks| AppendOptions {
+            acks,
+            timeout,
+            forward,
+        });
+        let verdict = self.verify(&produce, version).await;
+
+        // Submit every batch before this function returns and the connection's next request is
+        // read. That keeps the batches of a partition in order.
+        let mut topics = Vec::new();
+        for (name, partitions) in produce.topics {
+            let mut batches = Vec::with_capacity(partitions.len());
             for (index, records) in partitions {
-                let way = match acks {
+                let submitted = match options {
+                    Some(options) => self.submit(name, index, records, &verdict, options).await,
                     None => Err(refused(
                         Code::InvalidRequiredAcks,
                         "acks must be -1, 0 or 1",
                     )),
-                    Some(acks) => {
-                        self.hand_over((name, index), records, &verdict, acks, timeout)
-                            .await
-                    }
                 };
-                begun.push((index, way));
+                batches.push((index, submitted));
             }
-            ways.push((name.to_owned(), begun));
+            topics.push((name.to_owned(), batches));
         }
-        let written = ways
+
+        let written_topics = topics
             .iter()
-            .filter(|(_, begun)| begun.iter().any(|(_, way)| way.is_ok()));
-        let exceeded = self.kafka.service.throttle(
-            &self.cx,
-            written.map(|(name, _)| name.as_str()),
-            Rate::Publish,
-        );
+            .filter(|(_, batches)| batches.iter().any(|(_, submitted)| submitted.is_ok()))
+            .map(|(name, _)| name.as_str());
+        let exceeded = self
+            .kafka
+            .service
+            .throttle(&self.cx, written_topics, Rate::Publish);
         let throttle_ms = self.throttle.mute(exceeded);
+
         let failure = Arc::clone(&self.producing.failure);
-        Ok(async move {
-            let mut all = Vec::with_capacity(ways.len());
-            for (name, begun) in ways {
-                let outcomes = begun
-                    .into_iter()
-                    .map(|(index, way)| outcome(way).map(move |done| (index, done)));
-                all.push((name, join_all(outcomes).await));
+        let respond = async move {
+            let mut results = Vec::with_capacity(topics.len());
+            for (name, batches) in topics {
+                let outcomes = batches.into_iter().map(|(index, submitted)| {
+                    outcome(submitted).map(move |produced| (index, produced))
+                });
+                results.push((name, join_all(outcomes).await));
             }
+
+            // With `acks=0` there is no response, so a failure closes the connection instead.
             if acks == Some(Acks::None) {
-                let mut outcomes = all.into_iter().flat_map(|(_, partitions)| partitions);
+                let mut outcomes = results.into_iter().flat_map(|(_, partitions)| partitions);
                 if let Some(why) = outcomes.find_map(|(_, produced)| produced.why) {
                     failure.get_or_init(|| why);
                 }
                 return None;
             }
-            answers::produce(&mut to, v, throttle_ms, &all);
-            Some(to.finish())
-        }
-        .boxed())
+
+            answers::produce(&mut response, version, throttle_ms, &results);
+            Some(response.finish())
+        };
+        Ok(respond.boxed())
     }
 
-    async fn hand_over(
+    /// Checks one partition's batch, and queues it behind the partition's earlier batches.
+    async fn submit(
         &mut self,
-        (name, index): (&str, i32),
+        name: &str,
+        index: i32,
         records: &[u8],
         verdict: &Verdict,
-        acks: Acks,
-        timeout: Duration,
-    ) -> Way {
+        options: AppendOptions,
+    ) -> Submitted {
         let service = self.kafka.service.clone();
-        let topic =
-            service
-                .topic_to_publish(&self.cx, name)
-                .map_err(|error| match error.code() {
-                    ErrorCode::TopicNotFound => unknown(name, index),
-                    _ => failed(&error),
-                })?;
+        let topic = service.topic_to_publish(&self.cx, name);
+        let topic = topic.map_err(|error| match error.code() {
+            ErrorCode::TopicNotFound => unknown_partition(name, index),
+            _ => failed(&error),
+        })?;
         service.charge(&self.cx, name, Rate::Publish, records.len());
-        let place = u32::try_from(index)
-            .ok()
-            .and_then(|index| topic.partition(index).ok());
-        let place = place.ok_or_else(|| unknown(name, index))?;
-        let number = if producer_of(records).is_some() {
-            number_for(verdict, place)?
+
+        let partition = u32::try_from(index).ok();
+        let at = partition.and_then(|partition| topic.partition(partition).ok());
+        let at = at.ok_or_else(|| unknown_partition(name, index))?;
+
+        // A leader appends the first batch of a transaction only with the transaction's number.
+        let is_transactional = producer_of(records).is_some();
+        let transaction_number = if is_transactional {
+            number_for(verdict, at)?
         } else {
             None
         };
-        let batch = self.checked(&topic, place, records).await?;
-        let batch = number.map(|number| batch.verified(number)).unwrap_or(batch);
-        let (producer, to) = (batch.producer(), (&topic, place));
-        let forward = self.kafka.outside.is_some();
+        let mut batch = self.check_batch(&topic, at, records).await?;
+        if let Some(number) = transaction_number {
+            batch = batch.verified(number);
+        }
+
+        let producer = batch.producer();
         let begun = service
-            .begin_append(&self.cx, to, batch, acks, timeout, forward)
+            .begin_append(&self.cx, &topic, at, batch, options)
             .await;
-        let append = begun.map_err(|error| failed(&error))?;
-        let append = if forward {
-            self.append_in_line(place, producer, append)
-        } else {
-            append
-        };
-        let uses_append_time = topic.entry.config.uses_append_time();
+        let mut append = begun.map_err(|error| failed(&error))?;
+        if options.forward {
+            // A forwarded append is not queued yet, so the connection must keep it in order.
+            append = self.append_in_line(at, producer, append);
+        }
+
         Ok(Pending {
             append,
-            uses_append_time,
-            log_start: service.log_start_here(place),
+            uses_append_time: topic.entry.config.uses_append_time(),
+            log_start: service.log_start_here(at),
         })
     }
 
-    async fn checked(
+    /// Validates a batch, and keeps it from overtaking a first batch that was too large.
+    async fn check_batch(
         &mut self,
         topic: &Topic,
-        place: TopicPartition,
+        at: TopicPartition,
         records: &[u8],
     ) -> Result<Batch, Produced> {
         let producer = Producer::of_kafka(records);
-        if is_early(self.producing.too_large.get(&place).copied(), producer) {
+        let rejected_first = self.producing.too_large.get(&at).copied();
+        if is_early(rejected_first, producer) {
             let why = "this batch was rejected because the producer's first batch was too large: resend the \
                 records of the first batch in smaller batches, then send this batch again";
             return Err(refused(Code::OutOfOrderSequenceNumber, why));
         }
+
         let batch = self.kafka.storable(&self.cx, topic, records).await;
         if let Some(first) = producer.filter(|producer| producer.first_sequence == 0) {
-            match &batch {
-                Err(refusal) if refusal.code == Code::MessageTooLarge => {
-                    self.producing.too_large.insert(place, first)
-                }
-                _ => self.producing.too_large.remove(&place),
-            };
+            let is_too_large = batch
+                .as_ref()
+                .is_err_and(|refusal| refusal.code == Code::MessageTooLarge);
+            if is_too_large {
+                self.producing.too_large.insert(at, first);
+            } else {
+                self.producing.too_large.remove(&at);
+            }
         }
+
         let batch = batch?;
         check_timestamps(topic, &batch)?;
         Ok(batch)
@@ -224,19 +242,18 @@ impl Conversation {
 }
 
 fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
-    let Some(allowed) = topic
-        .entry
-        .config
-        .allowed_timestamps(crate::clock::trusted_ms)
-    else {
+    let config = &topic.entry.config;
+    let Some(allowed) = config.allowed_timestamps(crate::clock::trusted_ms) else {
         return Ok(());
     };
+
     let outside = batch
         .timestamp_outside(&allowed)
         .map_err(|error| refused(Code::CorruptMessage, error.to_string()))?;
     let Some(timestamp_ms) = outside else {
         return Ok(());
     };
+
     let why = format!(
         "a record has the timestamp {timestamp_ms}; topic {} now accepts {} to {} (message.timestamp.before.max.ms and \
          message.timestamp.after.max.ms)",
@@ -256,12 +273,9 @@ impl Kafka {
         records: &[u8],
     ) -> Result<Batch, Produced> {
         let config = &topic.entry.config;
-        let (sent, sizes) = Batch::of_kafka_within(
-            records,
-            producer_of(records).is_some(),
-            config.batch_bytes_max(),
-        )
-        .map_err(|error| {
+        let is_transactional = producer_of(records).is_some();
+        let parsed = Batch::of_kafka_within(records, is_transactional, config.batch_bytes_max());
+        let (sent, sizes) = parsed.map_err(|error| {
             let code = match error {
                 KafkaBatchError::Damaged => Code::CorruptMessage,
                 KafkaBatchError::OldFormat(_) => Code::UnsupportedForMessageFormat,
@@ -271,14 +285,21 @@ impl Kafka {
             };
             refused(code, error.to_string())
         })?;
+
         // The quota counts the uncompressed size of records, so also charge the bytes that
         // compression saved.
         let saved = sizes.uncompressed_bytes.saturating_sub(records.len());
         self.service
             .charge(cx, topic.name.as_str(), Rate::Publish, saved);
-        let (bytes, beside) = (sizes.record_bytes_max, sizes.key_and_headers_bytes_max);
-        check_record_size(&topic.name, config.record_bytes_max(), bytes, beside)
-            .map_err(|why| refused(Code::MessageTooLarge, why))?;
+
+        check_record_size(
+            &topic.name,
+            config.record_bytes_max(),
+            sizes.record_bytes_max,
+            sizes.key_and_headers_bytes_max,
+        )
+        .map_err(|why| refused(Code::MessageTooLarge, why))?;
+
         if sizes.is_large
             && !self
                 .service
@@ -292,33 +313,29 @@ impl Kafka {
             );
             return Err(refused(Code::MessageTooLarge, why));
         }
+
         if self.service.reaches(KAFKA_LEVEL) {
             return Ok(sent);
         }
+
         // Some brokers cannot read Kafka's batch format yet, so convert the batch to Pubsub's.
         sent.plain_of_kafka(true)
             .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
 }
 
-async fn outcome(way: Way) -> Produced {
-    let Pending {
-        append,
-        uses_append_time,
-        log_start,
-    } = match way {
-        Err(produced) => return produced,
+/// Waits for the acknowledgement of a batch, unless it was rejected.
+async fn outcome(submitted: Submitted) -> Produced {
+    let pending = match submitted {
         Ok(pending) => pending,
+        Err(refusal) => return refusal,
     };
-    match append.await {
-        Ok(Appended {
-            base_offset,
-            timestamp_ms,
-            ..
-        }) => Produced {
-            base_offset: Some(base_offset),
-            append_time_ms: uses_append_time.then_some(timestamp_ms),
-            log_start,
+
+    match pending.append.await {
+        Ok(appended) => Produced {
+            base_offset: Some(appended.base_offset),
+            append_time_ms: pending.uses_append_time.then_some(appended.timestamp_ms),
+            log_start: pending.log_start,
             ..Produced::default()
         },
         Err(error) => refused(code_of(&error), error.to_string()),

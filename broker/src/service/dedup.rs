@@ -30,6 +30,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// sync.
 pub(super) type KeyReport = (Option<KeyUse>, At);
 
+/// The partitions to search for an earlier use of a key.
+#[derive(Clone, Copy)]
+struct SearchScope<'a> {
+    /// These must all be searched, because they may hold an earlier attempt of this same request.
+    required: &'a [PartitionEntry],
+    /// These are searched only if they are online.
+    optional: &'a [PartitionEntry],
+}
+
 impl Service {
     /// Claims an idempotency key, and returns the claim to attach to the request's batches.
     /// `describe` adds the request's contents to its fingerprint.
@@ -50,18 +59,20 @@ impl Service {
     ) -> ServiceResult<Claim> {
         cx.may_publish(topic.name.as_str())?;
         self.require_level(DEDUP_LEVEL, "Idempotency-Key").await?;
+
         let key = KeyHash::new(topic.id, cx.principal.tenant().as_deref(), key);
         let mut fingerprint = Fingerprint::new(key);
         describe(&mut fingerprint);
-        let own = KeyUse {
+        let this_use = KeyUse {
             fingerprint: fingerprint.finish(),
             layout: topic.layout(),
         };
-        let used = self
-            .find_key((topic, is_delayed), key, deadline)
-            .await?
-            .unwrap_or(own);
-        if used.fingerprint != own.fingerprint {
+
+        // A retry keeps the layout of the first attempt, so that its records go to the partitions
+        // that can recognize them as duplicates.
+        let earlier_use = self.find_key(topic, is_delayed, key, deadline).await?;
+        let used = earlier_use.unwrap_or(this_use);
+        if used.fingerprint != this_use.fingerprint {
             return Err(key_reused());
         }
         if used.layout.partitions() > topic.partitions() {
@@ -69,6 +80,7 @@ impl Service {
                 "this broker has not yet received the topic's new partitions; try again",
             ));
         }
+
         Ok(Claim {
             topic: topic.id,
             key,
@@ -77,81 +89,98 @@ impl Service {
         })
     }
 
+    /// Returns the earlier use of `key`, if any. Repeats a failed search until the deadline.
     async fn find_key(
         &self,
-        (topic, is_delayed): (&Topic, bool),
+        topic: &Topic,
+        is_delayed: bool,
         key: KeyHash,
         deadline: Instant,
     ) -> ServiceResult<Option<KeyUse>> {
         loop {
             let image = self.image().await?;
-            let entry = image
-                .topics
-                .get(&topic.id)
-                .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
-            let delays = image
-                .topic_by_name(delay_topic_name())
-                .map_or(&[][..], |(_, it)| &it.partitions[..]);
-            if let ([only], false) = (&entry.partitions[..], is_delayed)
-                && only
-                    .leader
-                    .is_some_and(|leader| delays.iter().all(|other| other.isr.contains(&leader)))
+            let Some(entry) = image.topics.get(&topic.id) else {
+                return Err(topic_not_found(topic.name.as_str()));
+            };
+            let topic_partitions = &entry.partitions[..];
+            let delay_partitions = match image.topic_by_name(delay_topic_name()) {
+                Some((_, delay_topic)) => &delay_topic.partitions[..],
+                None => &[],
+            };
+
+            if !is_delayed
+                && let [only] = topic_partitions
+                && let Some(leader) = only.leader
+                && delay_partitions
+                    .iter()
+                    .all(|other| other.isr.contains(&leader))
             {
                 // No search is needed. The leader of the topic's only partition is an in-sync
                 // replica of every partition that could hold the key, so its own check on append is
                 // enough.
                 return Ok(None);
             }
-            let logs = if is_delayed {
-                (delays, &entry.partitions[..])
+
+            let scope = if is_delayed {
+                SearchScope {
+                    required: delay_partitions,
+                    optional: topic_partitions,
+                }
             } else {
-                (&entry.partitions[..], delays)
+                SearchScope {
+                    required: topic_partitions,
+                    optional: delay_partitions,
+                }
             };
-            let error = match self.search(&image, logs, key, deadline).await {
+            let error = match self.search(&image, scope, key, deadline).await {
                 Ok(found) => return Ok(found),
                 Err(error) => error,
             };
+
             if Instant::now() + RETRY_PAUSE >= deadline {
                 let why = error.0.detail;
                 return Err(unavailable(format!(
                     "the Idempotency-Key could not be checked, and nothing was written: {why}"
                 )));
             }
-            Box::pin(self.image_where(Instant::now() + RETRY_PAUSE, |newer| newer.at > image.at))
-                .await;
+
+            let pause_end = Instant::now() + RETRY_PAUSE;
+            Box::pin(self.image_where(pause_end, |newer| newer.at > image.at)).await;
         }
     }
 
-    /// Searches partitions for an earlier use of `key`. Every partition in `required` must be
-    /// searched, because it may hold an earlier attempt of this same request. The partitions in
-    /// `others` are searched only if they are online.
+    /// Asks one in-sync replica of each partition in `scope` for an earlier use of `key`.
     async fn search(
         &self,
         image: &Image,
-        (required, others): (&[PartitionEntry], &[PartitionEntry]),
+        scope: SearchScope<'_>,
         key: KeyHash,
         deadline: Instant,
     ) -> ServiceResult<Option<KeyUse>> {
         let mut brokers = vec![self.id];
-        if add_witnesses(image, required, &mut brokers).is_some() {
+        let unsearchable = add_witnesses(image, scope.required, &mut brokers);
+        if unsearchable.is_some() {
             return Err(unavailable(
                 "a partition that may hold it has no live in-sync replica",
             ));
         }
-        add_witnesses(image, others, &mut brokers);
-        let reports = join_all(
-            brokers
-                .into_iter()
-                .map(|id| self.key_report(id, key, image.at, deadline)),
-        )
-        .await;
+        add_witnesses(image, scope.optional, &mut brokers);
+
+        let requests = brokers
+            .into_iter()
+            .map(|id| self.key_report(id, key, image.at, deadline));
+        let reports = join_all(requests).await;
+
+        // One broker that knows the key is enough, even if others have failed.
         if let Some(found) = reports.iter().flatten().find_map(|(found, _)| *found) {
             return Ok(Some(found));
         }
+
         for report in reports {
             // If the broker used newer metadata, it may no longer be in sync for a partition that
             // it was meant to search, so its empty result cannot be trusted.
-            if report?.1 != image.at {
+            let (_, searched_at) = report?;
+            if searched_at != image.at {
                 return Err(unavailable("the cluster's metadata is changing"));
             }
         }
@@ -160,26 +189,27 @@ impl Service {
 
     async fn key_report(
         &self,
-        of: BrokerId,
+        broker: BrokerId,
         key: KeyHash,
         at: At,
         deadline: Instant,
     ) -> ServiceResult<KeyReport> {
-        if of == self.id {
+        if broker == self.id {
             return self.key_report_here(key, at).await;
         }
-        let timeout = deadline
-            .saturating_duration_since(Instant::now())
-            .min(RESPONSE_WAIT);
-        Box::pin(self.query_peer(of, &Request::FindKey(key, at), timeout)).await
+
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let timeout = time_left.min(RESPONSE_WAIT);
+        Box::pin(self.query_peer(broker, &Request::FindKey(key, at), timeout)).await
     }
 
     /// Searches the in-sync replicas of this broker, once it has the metadata `at`.
     pub(super) async fn key_report_here(&self, key: KeyHash, at: At) -> ServiceResult<KeyReport> {
         if self.broker.image().is_none_or(|image| image.at < at) {
-            Box::pin(self.image_where(Instant::now() + RESPONSE_WAIT, |image| image.at >= at))
-                .await;
+            let until = Instant::now() + RESPONSE_WAIT;
+            Box::pin(self.image_where(until, |image| image.at >= at)).await;
         }
+
         let report = self.broker.inner.replicas.find_key(key).await;
         report.ok_or_else(|| unavailable(format!("broker {} is starting or stopping", self.id)))
     }

@@ -144,48 +144,36 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Returns the replicas that may serve a cursor, best first. `last` is the replica that served
-    /// it before.
+    /// Returns the replicas that may serve a cursor, best first. `previous` is the replica that
+    /// served it before.
     fn candidates(
         &self,
         image: &Image,
         entry: &PartitionEntry,
         cursor: Cursor,
-        last: Option<BrokerId>,
+        previous: Option<BrokerId>,
     ) -> Vec<BrokerId> {
-        let me = self.service.id;
-        if self.exact
-            && self
-                .service
-                .broker
-                .inner
-                .store
-                .corruption()
-                .affects(cursor.at)
-            && self
-                .service
-                .has_readable(cursor.at, cursor.from, self.isolation)
-        {
-            // The local replica is corrupt. Fall back to other replicas, because a Kafka client
-            // would only keep retrying at this broker.
-            candidates(image, entry, me, Some(me), self.sticky)
-        } else if self.only_here {
-            vec![me]
-        } else if self.exact {
-            let here = self
-                .service
-                .has_readable(cursor.at, cursor.from, self.isolation)
-                .then_some(me);
-            here.into_iter().chain(entry.leader).collect()
-        } else {
-            candidates(
-                image,
-                entry,
-                me,
-                last.filter(|id| entry.isr.contains(id)).or(self.prefer),
-                self.sticky,
-            )
+        let service = self.service;
+        let me = service.id;
+        let is_corrupt_here = || service.broker.inner.store.corruption().affects(cursor.at);
+        let is_readable_here = || service.has_readable(cursor.at, cursor.from, self.isolation);
+
+        if self.exact && is_corrupt_here() && is_readable_here() {
+            // Fall back to other replicas, because a Kafka client would only keep retrying at this
+            // broker.
+            return candidates(image, entry, me, Some(me), self.sticky);
         }
+        if self.only_here {
+            return vec![me];
+        }
+        if self.exact {
+            let local = is_readable_here().then_some(me);
+            return local.into_iter().chain(entry.leader).collect();
+        }
+
+        let previous_in_sync = previous.filter(|id| entry.isr.contains(id));
+        let preferred = previous_in_sync.or(self.prefer);
+        candidates(image, entry, me, preferred, self.sticky)
     }
 }
 
@@ -196,6 +184,7 @@ impl Service {
         let Some(image) = self.broker.image() else {
             return READ_BYTES;
         };
+
         let topics = partitions
             .into_iter()
             .filter_map(|at| image.topics.get(&at.topic));
@@ -206,18 +195,14 @@ impl Service {
 
     /// Returns a cached page that contains `offset`, unless this broker knows that the log has
     /// changed there.
-    pub(crate) fn current_page(
-        &self,
-        place: TopicPartition,
-        offset: Offset,
-    ) -> Option<Arc<Indexed>> {
-        let page = self.pages.find(place, offset)?;
-        let is_same_leader =
-            self.broker.image()?.partition(place)?.leader_epoch == page.leader_epoch;
-        let is_trimmed = self
-            .broker
-            .view(place)
-            .is_some_and(|view| view.borrow().log_start > offset);
+    pub(crate) fn current_page(&self, at: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
+        let page = self.pages.find(at, offset)?;
+
+        let leader_epoch = self.broker.image()?.partition(at)?.leader_epoch;
+        let is_same_leader = leader_epoch == page.leader_epoch;
+        let view = self.broker.view(at);
+        let is_trimmed = view.is_some_and(|view| view.borrow().log_start > offset);
+
         (is_same_leader && !is_trimmed).then_some(page)
     }
 
@@ -227,19 +212,8 @@ impl Service {
         if replica == self.id {
             return self.fetch_here(&fetch).await;
         }
-        let grace = if has_responded && fetch.bytes_max > 0 {
-            TRANSFER_GRACE
-        } else {
-            NETWORK_GRACE
-        };
-        // Large batches get time in proportion to their size.
-        let read = fetch
-            .partitions
-            .iter()
-            .filter(|_| fetch.bytes_max > 0)
-            .map(|wanted| wanted.partition);
-        let factor = u32::try_from(self.read_bytes(read) / READ_BYTES).unwrap_or(1);
-        let timeout = Duration::from_millis(fetch.wait_ms) + grace * factor;
+
+        let timeout = self.fetch_timeout(&fetch, has_responded);
         let partitions: Vec<u32> = fetch
             .partitions
             .iter()
@@ -248,15 +222,34 @@ impl Service {
         let response = self
             .ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout)
             .await;
+
         let decoded = response.and_then(|(heads, body)| {
             decode_fetched(replica, &partitions, heads, body)
                 .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
         });
+
+        // A failed request fails each of its partitions, so that each can try its next replica.
         decoded.unwrap_or_else(|error| {
-            (0..partitions.len())
-                .map(|index| (index, Err(error.clone())))
-                .collect()
+            let indices = 0..partitions.len();
+            indices.map(|index| (index, Err(error.clone()))).collect()
         })
+    }
+
+    /// Returns how long another broker may take to respond to a fetch.
+    fn fetch_timeout(&self, fetch: &Fetch, has_responded: bool) -> Duration {
+        let reads_records = fetch.bytes_max > 0;
+        let grace = if has_responded && reads_records {
+            TRANSFER_GRACE
+        } else {
+            NETWORK_GRACE
+        };
+
+        // Large batches get time in proportion to their size.
+        let partitions = fetch.partitions.iter().map(|wanted| wanted.partition);
+        let batch_bytes = self.read_bytes(partitions.filter(|_| reads_records));
+        let size_factor = u32::try_from(batch_bytes / READ_BYTES).unwrap_or(1);
+
+        Duration::from_millis(fetch.wait_ms) + grace * size_factor
     }
 }
 
@@ -273,10 +266,15 @@ fn decode_fetched(
             Ok(head) => head,
             Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
-        let batches =
-            split_batches((head.bytes <= body.len()).then(|| body.split_to(head.bytes))?)?;
+
+        // The body holds the batches of all pages, in the order of their heads.
+        if head.bytes > body.len() {
+            return None;
+        }
+        let batches = split_batches(body.split_to(head.bytes))?;
         Some((index, Ok(Page::of(partition, replica, head, batches))))
     };
+
     heads.into_iter().map(decode).collect()
 }
 
@@ -301,9 +299,11 @@ pub(crate) fn candidates(
 ) -> Vec<BrokerId> {
     let preferred =
         prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id)));
+
     // Use the local replica only if it is in sync. A replica that is still catching up would make
     // readers wait for records that other replicas already have.
-    let here = entry.isr.contains(&me).then_some(me);
+    let local = entry.isr.contains(&me).then_some(me);
+
     let mut others: Vec<BrokerId> = entry
         .isr
         .iter()
@@ -314,7 +314,8 @@ pub(crate) fn candidates(
         let turns = usize::try_from(sticky).unwrap_or_default() % others.len();
         others.rotate_left(turns);
     }
-    let rest = here
+
+    let rest = local
         .into_iter()
         .chain(others)
         .filter(|id| Some(*id) != preferred);
@@ -329,6 +330,7 @@ fn split_batches(mut bytes: Bytes) -> Option<Vec<Batch>> {
         bytes = bytes.split_off(batch.bytes().len());
         batches.push(batch);
     }
+
     bytes.is_empty().then_some(batches)
 }
 
@@ -347,6 +349,7 @@ pub(crate) fn beyond(
 ) -> ServiceError {
     let meant = time_meant(i128::from(offset))
         .map(|(_, ms)| format!("; to start at a time, use timestamp:{ms}"));
+
     let detail = format!(
         "offset {offset} is beyond the end of partition {topic}/{partition}, which ends at offset \
          {log_end}{}",

@@ -73,17 +73,15 @@ impl Service {
         batch: Batch,
         timeout: Duration,
     ) -> ServiceResult<Appended> {
-        let deadline = Instant::now() + timeout;
-        Append {
+        let append = Append {
             service: self,
             cx: &SYSTEM,
             topic,
             acks: Acks::All,
             expected_offset: None,
-            deadline,
-        }
-        .run(partition, batch)
-        .await
+            deadline: Instant::now() + timeout,
+        };
+        append.run(partition, batch).await
     }
 }
 
@@ -95,141 +93,150 @@ impl Append<'_> {
     /// can recognize the duplicate.
     pub(crate) async fn run(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
         self.cx.may_publish(self.topic.name.as_str())?;
-        let tp = self.topic.partition(partition)?;
-        let how = self
-            .topic
-            .entry
-            .config
-            .compression
-            .filter(|_| batch.bytes().len() >= COMPRESSED_HERE_BYTES);
-        let batch = batch.keeping_receipts(|batch| {
-            let batch = how.and_then(|how| batch.compressed(how)).unwrap_or(batch);
-            with_timestamp_type(self.topic, self.cx.own_batch(batch))
-        });
+        let at = self.topic.partition(partition)?;
+        let batch = self.prepare(batch);
+
         let started = Instant::now();
-        let mut perhaps = false;
+        let mut may_be_stored = false;
         loop {
             let image = self.service.image().await?;
-            let leader = image.partition(tp).and_then(|entry| entry.leader);
-            let is_cut_off = self.service.is_excluded() && self.service.is_stale(tp);
+            let leader = image.partition(at).and_then(|entry| entry.leader);
+            let is_cut_off = self.service.is_excluded() && self.service.is_stale(at);
+
             let outcome = match leader {
                 _ if is_cut_off => Err(self.service.cut_off().partition(partition)),
-                None => Err(append_error(
-                    &AppendError::NotLeader { leader: None },
-                    partition,
-                )),
+                None => Err(not_leader(None, partition)),
                 Some(leader) if leader == self.service.id => {
-                    self.append_here(tp, batch.clone()).await
+                    self.append_locally(at, batch.clone()).await
                 }
+                // A publish is forwarded one hop at most. The forwarding broker retries instead.
                 Some(leader) if self.cx.is_forwarded() => {
-                    let refused = append_error(
-                        &AppendError::NotLeader {
-                            leader: Some(leader),
-                        },
-                        partition,
-                    );
-                    Err(refused.leader(Some(leader), self.service.api_base(leader)))
+                    let error = not_leader(Some(leader), partition);
+                    Err(error.leader(Some(leader), self.service.api_base(leader)))
                 }
-                Some(leader) => Box::pin(self.append_there(leader, tp, &batch)).await,
+                Some(leader) => Box::pin(self.forward(leader, at, &batch)).await,
             };
-            let Err(refused) = outcome else {
+            let Err(mut error) = outcome else {
                 return outcome;
             };
+
             // If an earlier attempt may have stored the records, a later rejection does not make
-            // the failure definite.
-            let code = refused.code();
-            let unsure = refused.0.ambiguous == Some(true);
-            let refused = if perhaps && !unsure {
-                partly(refused, "an earlier attempt may have stored the records")
-            } else {
-                refused
-            };
-            perhaps |= unsure;
-            let retry_for = match (code, self.cx.is_forwarded()) {
-                (ErrorCode::NotEnoughReplicas, _) => REPLICAS_WAIT,
-                (_, true) => FORWARDED_WAIT,
-                (ErrorCode::StorageFull, false) => FULL_LEADER_WAIT,
-                (_, false) => Duration::MAX,
-            };
-            let left = self.deadline.saturating_duration_since(Instant::now());
-            let again = worth_retrying(
-                &refused,
-                is_repeatable(&batch, started.elapsed() + RETRY_PAUSE),
-            ) || (code == ErrorCode::StorageFull
-                && self.has_follower_with_space(&image, tp));
-            if !again
-                || is_cut_off
-                || left <= RETRY_PAUSE
-                || started.elapsed() + RETRY_PAUSE > retry_for
-            {
-                return Err(refused);
+            // the failure definite. That can change the error's code, so keep this attempt's own.
+            let code = error.code();
+            if is_ambiguous(&error) {
+                may_be_stored = true;
+            } else if may_be_stored {
+                error = partly(error, "an earlier attempt may have stored the records");
             }
-            let newer = Instant::now() + RETRY_PAUSE;
-            Box::pin(self.service.image_where(newer, |found| found.at > image.at)).await;
-            if let Some(image) = self
-                .service
-                .broker
-                .image()
-                .filter(|found| !found.topics.contains_key(&tp.topic))
+
+            let time_left = self.time_left();
+            let is_idempotent = is_repeatable(&batch, started.elapsed() + RETRY_PAUSE);
+            let may_succeed = worth_retrying(&error, is_idempotent)
+                || (code == ErrorCode::StorageFull && self.has_follower_with_space(&image, at));
+            let is_out_of_time = time_left <= RETRY_PAUSE
+                || started.elapsed() + RETRY_PAUSE > self.retry_period(code);
+            if !may_succeed || is_cut_off || is_out_of_time {
+                return Err(error);
+            }
+
+            // A newer image may name another leader, so it ends the pause early.
+            let pause_end = Instant::now() + RETRY_PAUSE;
+            Box::pin(
+                self.service
+                    .image_where(pause_end, |newer| newer.at > image.at),
+            )
+            .await;
+
+            if let Some(newest) = self.service.broker.image()
+                && !newest.topics.contains_key(&at.topic)
             {
-                return Err(gone(&image, &self.topic.name));
+                return Err(topic_deleted(&newest, &self.topic.name));
             }
         }
     }
 
-    fn has_follower_with_space(&self, image: &Image, tp: TopicPartition) -> bool {
-        let full = self.service.broker.status().risks.disk_full;
-        image.partition(tp).is_some_and(|entry| {
-            entry
-                .isr
-                .iter()
-                .any(|id| Some(*id) != entry.leader && !full.contains(id))
+    /// Compresses a large batch if the topic asks for it, and sets the topic's timestamp type.
+    fn prepare(&self, batch: Batch) -> Batch {
+        let is_large = batch.bytes().len() >= COMPRESSED_HERE_BYTES;
+        let compression = self.topic.entry.config.compression.filter(|_| is_large);
+
+        batch.keeping_receipts(|batch| {
+            let compressed = compression.and_then(|codec| batch.compressed(codec));
+            let batch = self.cx.own_batch(compressed.unwrap_or(batch));
+            with_timestamp_type(self.topic, batch)
         })
     }
 
-    async fn append_here(&self, tp: TopicPartition, batch: Batch) -> ServiceResult<Appended> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        let appended = self
-            .service
-            .broker
-            .append(tp, batch, self.acks, self.expected_offset, left)
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns how long after the first attempt an error with this code is still retried.
+    fn retry_period(&self, code: ErrorCode) -> Duration {
+        match code {
+            ErrorCode::NotEnoughReplicas => REPLICAS_WAIT,
+            _ if self.cx.is_forwarded() => FORWARDED_WAIT,
+            ErrorCode::StorageFull => FULL_LEADER_WAIT,
+            _ => Duration::MAX,
+        }
+    }
+
+    /// Returns whether an in-sync follower could take over from a leader whose disk is full.
+    fn has_follower_with_space(&self, image: &Image, at: TopicPartition) -> bool {
+        let full_brokers = self.service.broker.status().risks.disk_full;
+        let Some(entry) = image.partition(at) else {
+            return false;
+        };
+
+        let mut followers = entry.isr.iter().filter(|id| Some(**id) != entry.leader);
+        followers.any(|id| !full_brokers.contains(id))
+    }
+
+    async fn append_locally(&self, at: TopicPartition, batch: Batch) -> ServiceResult<Appended> {
+        let broker = &self.service.broker;
+        let timeout = self.time_left();
+
+        let appended = broker
+            .append(at, batch, self.acks, self.expected_offset, timeout)
             .await;
-        appended.map_err(|error| append_error(&error, tp.partition))
+        appended.map_err(|error| append_error(&error, at.partition))
     }
 
     /// Forwards a batch to the leader, and stops waiting if that leader is replaced in the
     /// meantime.
-    async fn append_there(
+    async fn forward(
         &self,
         leader: BrokerId,
-        tp: TopicPartition,
+        at: TopicPartition,
         batch: &Batch,
     ) -> ServiceResult<Appended> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
         // Give the leader a slightly shorter timeout than this broker's, so that the leader's more
         // precise error arrives in time.
-        let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
-        let timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
-        let Self {
-            acks,
-            expected_offset,
-            ..
-        } = *self;
+        let timeout = self.time_left();
+        let margin = (timeout / 10).min(Duration::from_millis(100));
+        let leader_timeout = timeout.saturating_sub(margin);
+        let timeout_ms = u32::try_from(leader_timeout.as_millis()).unwrap_or(u32::MAX);
+
         let request = AppendRequest {
-            partition: tp,
-            acks,
-            expected_offset,
-            timeout_ms,
+            partition: at,
+            acks: self.acks,
+            expected_offset: self.expected_offset,
+            timeout_ms: timeout_ms.max(1),
             batch: batch.clone(),
         };
+
         tokio::select! {
             biased;
-            answer = self.service.broker.append_at(leader, request, left) => {
-                answer.map_err(|error| unanswered_write(leader, error))?.map_err(|error| append_error(&error, tp.partition))
+            response = self.service.broker.append_at(leader, request, timeout) => {
+                let appended = response.map_err(|error| unanswered_write(leader, error))?;
+                appended.map_err(|error| append_error(&error, at.partition))
             }
-            () = self.replaced(tp, leader) => {
-                let detail = format!("broker {leader} was replaced as leader before it responded; the records may or may not be stored");
-                Err(ServiceError::new(ErrorCode::OutcomeUnknown, detail).partition(tp.partition))
+            () = self.await_replacement(at, leader) => {
+                let detail = format!(
+                    "broker {leader} was replaced as leader before it responded; the records may \
+                     or may not be stored"
+                );
+                Err(ServiceError::new(ErrorCode::OutcomeUnknown, detail).partition(at.partition))
             }
         }
     }
@@ -238,36 +245,45 @@ impl Append<'_> {
     ///
     /// # Cancel safety
     /// Safe.
-    async fn replaced(&self, tp: TopicPartition, leader: BrokerId) {
-        let moved = |image: &Image| {
-            image
-                .partition(tp)
-                .is_none_or(|entry| entry.leader != Some(leader))
+    async fn await_replacement(&self, at: TopicPartition, leader: BrokerId) {
+        let service = self.service;
+
+        let is_replaced = |image: &Image| {
+            let entry = image.partition(at);
+            entry.is_none_or(|entry| entry.leader != Some(leader))
         };
-        if self
-            .service
-            .image_where(self.deadline, moved)
+        if service
+            .image_where(self.deadline, is_replaced)
             .await
             .is_none()
         {
+            // The leader was not replaced, so the request ends by its own timeout.
             std::future::pending::<()>().await;
         }
-        self.service
-            .image_where(Instant::now() + HANDED_OVER_GRACE, |image| {
-                !image.is_alive(leader)
-            })
+
+        let grace_end = Instant::now() + HANDED_OVER_GRACE;
+        service
+            .image_where(grace_end, |image| !image.is_alive(leader))
             .await;
         tokio::time::sleep(REPLACED_GRACE).await;
     }
 }
 
+fn not_leader(leader: Option<BrokerId>, partition: u32) -> ServiceError {
+    append_error(&AppendError::NotLeader { leader }, partition)
+}
+
+/// Returns whether the records may have been stored despite the error.
+fn is_ambiguous(error: &ServiceError) -> bool {
+    error.0.ambiguous == Some(true)
+}
+
 /// Returns whether the leader would detect the batch as a duplicate if it were resent when the time
 /// `after` has passed since the first attempt.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
-    let window = batch
-        .receipts()
-        .first()
-        .map(|claim| Duration::from_millis(claim.left_ms.into()));
+    let claim = batch.receipts().first();
+    let window = claim.map(|claim| Duration::from_millis(claim.left_ms.into()));
+
     batch.producer().is_some() || window.is_some_and(|window| after < window)
 }
 
@@ -281,10 +297,11 @@ fn with_timestamp_type(topic: &Topic, batch: Batch) -> Batch {
 
 /// Returns the error for a topic that was deleted during a publish. Any records that the publish
 /// stored were deleted with it.
-fn gone(image: &Image, name: &TopicName) -> ServiceError {
+fn topic_deleted(image: &Image, name: &TopicName) -> ServiceError {
     if image.topic_by_name(name).is_none() {
         return topic_not_found(name.as_str());
     }
+
     unavailable(format!(
         "topic {name} was deleted and recreated during the request; the new topic has none of the records \
          that you sent: publish them again"
@@ -293,55 +310,69 @@ fn gone(image: &Image, name: &TopicName) -> ServiceError {
 
 /// Combines the failures of several partitions into one error. If any partition stored its records,
 /// or may have, the outcome of the whole request is ambiguous, regardless of the other failures.
-pub(crate) fn together(failed: Vec<ServiceError>, any: bool) -> Option<ServiceError> {
-    let perhaps = |error: &ServiceError| error.0.ambiguous == Some(true);
-    let others = any || failed.iter().skip(1).any(perhaps);
+pub(crate) fn together(failed: Vec<ServiceError>, any_stored: bool) -> Option<ServiceError> {
+    let others_may_be_stored = any_stored || failed.iter().skip(1).any(is_ambiguous);
     let first = failed.into_iter().next()?;
-    Some(if others {
-        partly(
-            first,
-            "publishing failed for one partition, but your records for other \
-        partitions may have been published",
-        )
-    } else {
-        first
-    })
+    if !others_may_be_stored {
+        return Some(first);
+    }
+
+    let why = "publishing failed for one partition, but your records for other partitions may \
+               have been published";
+    Some(partly(first, why))
 }
 
 /// Marks an error as ambiguous because another part of the request was, or may have been,
 /// published. Neither its message nor its status may then claim that nothing was written.
 pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
-    let unsure = error.0.ambiguous == Some(true);
-    let rest = if unsure {
+    let was_ambiguous = is_ambiguous(&error);
+    let rest = if was_ambiguous {
         "the remaining records may or may not be stored"
     } else {
         "the remaining records were refused"
     };
     let text = format!("{why}; {rest}: {}", error.0.detail);
-    if error.0.status == 503 && !unsure {
-        let partition = error.0.partition;
-        let told = ServiceError::new(ErrorCode::OutcomeUnknown, text);
-        return partition.into_iter().fold(told, ServiceError::partition);
+
+    // A definite 503 means that the request had no effect, so it must become another status.
+    if error.0.status == 503 && !was_ambiguous {
+        let unknown = ServiceError::new(ErrorCode::OutcomeUnknown, text);
+        return match error.0.partition {
+            Some(partition) => unknown.partition(partition),
+            None => unknown,
+        };
     }
-    let mut told = error.perhaps_done();
-    told.0.detail = Detail::Text(text);
-    told
+
+    let mut ambiguous = error.perhaps_done();
+    ambiguous.0.detail = Detail::Text(text);
+    ambiguous
 }
 
 /// Returns whether a failure may be transient and a retry is safe. A retry is safe if the failure
 /// was definite or the leader detects duplicates.
-fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
-    let passing = matches!(
-        refused.code(),
+fn worth_retrying(error: &ServiceError, is_idempotent: bool) -> bool {
+    let is_transient = matches!(
+        error.code(),
         ErrorCode::NotLeader
             | ErrorCode::NotEnoughReplicas
             | ErrorCode::Unavailable
             | ErrorCode::BrokerUnreachable
     );
-    match refused.0.ambiguous {
-        Some(false) => passing,
-        Some(true) | None => idempotent && (passing || refused.code() == ErrorCode::OutcomeUnknown),
+
+    match error.0.ambiguous {
+        Some(false) => is_transient,
+        Some(true) | None => {
+            is_idempotent && (is_transient || error.code() == ErrorCode::OutcomeUnknown)
+        }
     }
+}
+
+/// The parameters of [`Service::begin_append`].
+#[derive(Clone, Copy)]
+pub(crate) struct AppendOptions {
+    pub(crate) acks: Acks,
+    pub(crate) timeout: Duration,
+    /// Whether the batch is forwarded if another broker leads the partition.
+    pub(crate) forward: bool,
 }
 
 /// Appends that make a single attempt, for clients that retry on their own. These clients get the
@@ -358,12 +389,17 @@ impl Service {
     pub(crate) async fn begin_append(
         &self,
         cx: &Context,
-        (topic, at): (&Topic, TopicPartition),
+        topic: &Topic,
+        at: TopicPartition,
         batch: Batch,
-        acks: Acks,
-        timeout: Duration,
-        forward: bool,
+        options: AppendOptions,
     ) -> ServiceResult<Appending> {
+        let AppendOptions {
+            acks,
+            timeout,
+            forward,
+        } = options;
+
         cx.may_publish(topic.name.as_str())?;
         self.admit_storage(cx, topic)?;
         if self.is_stale(at) {
@@ -372,17 +408,20 @@ impl Service {
 
         let batch = with_timestamp_type(topic, cx.own_batch(batch));
         if !forward {
-            return Ok(self
+            let appending = self
                 .broker
                 .begin_append(at, batch, acks, OnlyIf::default(), timeout)
-                .await
-                .boxed());
+                .await;
+            return Ok(appending.boxed());
         }
+
         let service = self.clone();
         Ok(Box::pin(async move {
-            let Some(leader) = service.leader(at).filter(|leader| *leader != service.id) else {
+            let remote_leader = service.leader(at).filter(|leader| *leader != service.id);
+            let Some(leader) = remote_leader else {
                 return service.broker.append(at, batch, acks, None, timeout).await;
             };
+
             let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
             let request = AppendRequest {
                 partition: at,
@@ -391,9 +430,12 @@ impl Service {
                 timeout_ms,
                 batch,
             };
+
+            // Wait longer than the leader does, so that its more precise error arrives in time.
+            let link_timeout = timeout + Duration::from_secs(1);
             match service
                 .broker
-                .append_at(leader, request, timeout + Duration::from_secs(1))
+                .append_at(leader, request, link_timeout)
                 .await
             {
                 Ok(appended) => appended,

@@ -17,10 +17,8 @@ impl ReplicasHandle {
     /// if this broker has not joined its cluster, or is stopping.
     pub(crate) async fn find_key(&self, key: KeyHash) -> Option<(Option<KeyUse>, At)> {
         let (reply, found) = oneshot::channel();
-        self.inbox
-            .send(ToReplicas::FindKey(FindKey { key, reply }))
-            .await
-            .ok()?;
+        let message = ToReplicas::FindKey(FindKey { key, reply });
+        self.inbox.send(message).await.ok()?;
         found.await.ok()?
     }
 }
@@ -28,22 +26,24 @@ impl ReplicasHandle {
 impl ReplicasTask {
     pub(super) fn find_key(&self, FindKey { key, reply }: FindKey) {
         let machine = &self.parts.machine;
+        let report = machine.image_at().map(|at| {
+            let earlier_use = machine.find_key(self.now(), key);
+            (earlier_use, at)
+        });
+
         // The caller may have gone away.
-        let _ = reply.send(
-            machine
-                .image_at()
-                .map(|at| (machine.find_key(self.now(), key), at)),
-        );
+        let _ = reply.send(report);
     }
 
     pub(super) fn report_keys(&self) {
-        let (counts, metrics) = (self.parts.machine.key_counts(), &self.parts.metrics);
-        metrics
-            .dedup_keys
-            .set(i64::try_from(counts.remembered).unwrap_or(i64::MAX));
+        let counts = self.parts.machine.key_counts();
+        let metrics = &self.parts.metrics;
+
+        let remembered = i64::try_from(counts.remembered).unwrap_or(i64::MAX);
+        metrics.dedup_keys.set(remembered);
+
         let evicted = u64::try_from(counts.evicted).unwrap_or(u64::MAX);
-        metrics
-            .dedup_evicted_keys
-            .inc_by(evicted.saturating_sub(metrics.dedup_evicted_keys.get()));
+        let newly_evicted = evicted.saturating_sub(metrics.dedup_evicted_keys.get());
+        metrics.dedup_evicted_keys.inc_by(newly_evicted);
     }
 }

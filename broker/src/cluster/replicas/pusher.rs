@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::REPLICATE_BYTES_MAX;
 use pubsub_core::partition::Input;
-use pubsub_core::wire::internal::ReplicateRequest;
+use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
 use pubsub_core::wire::link::Kind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,39 +24,46 @@ pub(super) struct Pusher {
 impl Pusher {
     pub(super) async fn run(self, mut requests: mpsc::Receiver<ReplicateRequest>) {
         while let Some(request) = requests.recv().await {
-            let body = pubsub_core::wire::replicate::encode(&request);
-            self.metrics
-                .bytes_pushed
-                .inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
-            // Scale the timeout with the size. With a fixed timeout, a large batch would always
-            // time out on a network that is just fast enough for ordinary requests.
-            let timeout = self.timeout
-                * u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX))
-                    .unwrap_or(1)
-                    .max(1);
-            let parts = [body, Bytes::new()];
-            let reply = match self
-                .links
-                .ask(self.to, Kind::Replicate, parts, timeout)
-                .await
-            {
-                Ok(reply) => serde_json::from_slice(&reply).ok(),
-                Err(error) => {
-                    tracing::debug!(peer = %self.to, %error, "a replication request got no response");
-                    self.links.hang_up(self.to);
-                    None
-                }
-            };
+            let reply = self.send(&request).await;
             self.metrics.pushes.inc();
             self.metrics
                 .pushes_failed
                 .inc_by(u64::from(reply.is_none()));
+
+            // Report a failure too, because the state machine sends this broker no further request
+            // until it knows the outcome.
             let input = Box::new(Input::Reply {
                 from: self.to,
                 reply,
             });
             if self.replicas.send(ToReplicas::Input(input)).await.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Sends one request. Returns `None` if there is no valid response.
+    async fn send(&self, request: &ReplicateRequest) -> Option<ReplicateReply> {
+        let body = pubsub_core::wire::replicate::encode(request);
+        let body_bytes = u64::try_from(body.len()).unwrap_or(u64::MAX);
+        self.metrics.bytes_pushed.inc_by(body_bytes);
+
+        // Scale the timeout with the size. With a fixed timeout, a large batch would always time
+        // out on a network that is just fast enough for ordinary requests.
+        let size_factor = u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX)).unwrap_or(1);
+        let timeout = self.timeout * size_factor.max(1);
+
+        let parts = [body, Bytes::new()];
+        match self
+            .links
+            .ask(self.to, Kind::Replicate, parts, timeout)
+            .await
+        {
+            Ok(reply) => serde_json::from_slice(&reply).ok(),
+            Err(error) => {
+                tracing::debug!(peer = %self.to, %error, "a replication request got no response");
+                self.links.hang_up(self.to);
+                None
             }
         }
     }

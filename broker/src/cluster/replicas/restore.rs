@@ -1,6 +1,6 @@
 //! Passes batches of a backup to the replica task.
 
-use super::{AppendResult, ReplicasHandle, ReplicasTask, ToReplicas};
+use super::{AppendResult, Publisher, ReplicasHandle, ReplicasTask, ToReplicas};
 use pubsub_core::control::Ticket;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::{AppendError, Input};
@@ -35,14 +35,13 @@ impl ReplicasHandle {
         timeout: Duration,
     ) -> AppendResult {
         let deadline = Instant::now() + timeout;
+
         let bytes: usize = batches.iter().map(|batch| batch.bytes().len()).sum();
-        let permit = self
-            .bytes
-            .clone()
-            .acquire_many_owned(u32::try_from(bytes).expect("bodies are bounded"));
-        let permit = timeout_at(deadline, permit)
+        let bytes = u32::try_from(bytes).expect("bodies are bounded");
+        let permit = timeout_at(deadline, self.bytes.clone().acquire_many_owned(bytes))
             .await
             .map_err(|_| AppendError::Overloaded)?;
+
         let (reply, outcome) = oneshot::channel();
         let restore = Restore {
             partition,
@@ -53,6 +52,7 @@ impl ReplicasHandle {
         let sent = timeout_at(deadline, self.inbox.send(ToReplicas::Restore(restore))).await;
         sent.map_err(|_| AppendError::Overloaded)?
             .map_err(|_| AppendError::NotLeader { leader: None })?;
+
         let outcome = timeout_at(deadline, outcome)
             .await
             .map_err(|_| AppendError::TimedOut)?;
@@ -68,16 +68,19 @@ impl ReplicasTask {
             permit,
             reply,
         } = restore;
-        let last = self.next_ticket + u64::try_from(batches.len())?;
-        self.publishers.insert(Ticket(last), (reply, permit));
+
+        // Only the last batch has a publisher, so the results of the others are dropped.
+        let last = Ticket(self.next_ticket + u64::try_from(batches.len())?);
+        self.publishers.insert(last, Publisher { reply, permit });
+
         for batch in batches {
-            self.next_ticket += 1;
-            self.step(Input::Restore {
-                ticket: Ticket(self.next_ticket),
+            let ticket = self.new_ticket();
+            let input = Input::Restore {
+                ticket,
                 partition,
                 batch,
-            })
-            .await?;
+            };
+            self.step(input).await?;
         }
         Ok(())
     }

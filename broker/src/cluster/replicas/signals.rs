@@ -50,12 +50,14 @@ impl ReplicasTask {
         offsets: &Range<Offset>,
     ) {
         self.parts.metrics.health.count_loss(broker);
+
         let topic = self
             .parts
             .images
             .borrow()
             .as_ref()
             .and_then(|image| Some(image.topics.get(&partition.topic)?.name.to_string()));
+
         tracing::error!(
             topic,
             partition = partition.partition,

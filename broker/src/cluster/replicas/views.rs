@@ -29,6 +29,7 @@ impl Views {
                 .remove(&partition);
             return;
         };
+
         if let Some(known) = self.read().get(&partition) {
             // Notify only if there are receivers. Most replicas have none, and a notification takes
             // eight locks even then. A reader that subscribes later still sees the new value.
@@ -38,6 +39,7 @@ impl Views {
             });
             return;
         }
+
         let (sender, _) = watch::channel(view);
         self.by_partition
             .write()

@@ -39,15 +39,16 @@ pub(super) fn number_for(
 impl Conversation {
     /// Verifies all partitions with one request to the coordinator. The connection's next request
     /// waits meanwhile, which keeps batches in order.
-    pub(super) async fn verify(&mut self, asked: &Produce<'_>, v: i16) -> Verdict {
-        let batches = asked.topics.iter().flat_map(|(_, partitions)| partitions);
+    pub(super) async fn verify(&mut self, produce: &Produce<'_>, version: i16) -> Verdict {
+        let batches = produce.topics.iter().flat_map(|(_, partitions)| partitions);
         let producers: Vec<_> = batches
             .filter_map(|(_, records)| producer_of(records))
             .collect();
         let Some(producer) = producers.first().copied() else {
             return Ok(Verified::new());
         };
-        let Some(id) = asked.transactional_id else {
+
+        let Some(id) = produce.transactional_id else {
             let why = "a transactional batch requires a transactional id";
             return Err(refused(Code::TransactionalIdAuthorizationFailed, why));
         };
@@ -55,40 +56,53 @@ impl Conversation {
             let why = "the batches of a request must have the same producer id and epoch";
             return Err(refused(Code::InvalidProducerIdMapping, why));
         }
-        if asked.acks != -1 {
+        if produce.acks != -1 {
             return Err(refused(
                 Code::InvalidRequiredAcks,
                 "transactions require acks=all",
             ));
         }
-        let batches = self.batches_in_order(asked);
+
+        let batches = self.batches_in_order(produce);
         let partitions: Vec<_> = batches.iter().map(|(at, _)| *at).collect();
-        let (service, forward) = (&self.kafka.service, self.kafka.outside.is_some());
-        let by = Transactor {
+        let transactor = Transactor {
             id,
             producer,
-            is_version_2: is_version_2(Api::Produce, v),
-            forward,
+            is_version_2: is_version_2(Api::Produce, version),
+            forward: self.kafka.outside.is_some(),
         };
-        let verdict = service
-            .verify_partitions(&self.cx, by, &partitions, &mut self.producing.confirmed)
-            .await
-            .map_err(|why| match transactions::code(&why, Api::Produce, v) {
-                code @ Code::NotEnoughReplicas if !service.has_transactions() => {
-                    refused(code, NOT_ENABLED)
-                }
-                code => refused(
-                    code,
-                    format!("the batch could not be added to its transaction: {why}"),
-                ),
-            });
-        match verdict.as_ref().err().map(|refusal| refusal.code) {
-            Some(Code::NotEnoughReplicas | Code::ConcurrentTransactions) => {
-                self.producing.unverified.extend(batches)
+
+        let service = &self.kafka.service;
+        let verified = service
+            .verify_partitions(
+                &self.cx,
+                transactor,
+                &partitions,
+                &mut self.producing.confirmed,
+            )
+            .await;
+        let verdict = verified.map_err(|why| {
+            let code = transactions::code(&why, Api::Produce, version);
+            if code == Code::NotEnoughReplicas && !service.has_transactions() {
+                return refused(code, NOT_ENABLED);
             }
-            _ => partitions
-                .iter()
-                .for_each(|at| _ = self.producing.unverified.remove(at)),
+            let why = format!("the batch could not be added to its transaction: {why}");
+            refused(code, why)
+        });
+
+        // After these errors the client resends the batches, which later ones must not overtake.
+        let will_be_resent = verdict.as_ref().is_err_and(|refusal| {
+            matches!(
+                refusal.code,
+                Code::NotEnoughReplicas | Code::ConcurrentTransactions
+            )
+        });
+        if will_be_resent {
+            self.producing.unverified.extend(batches);
+        } else {
+            for at in &partitions {
+                self.producing.unverified.remove(at);
+            }
         }
         verdict
     }
@@ -97,30 +111,28 @@ impl Conversation {
     /// [`Unverified`] one.
     fn batches_in_order(
         &self,
-        asked: &Produce<'_>,
+        produce: &Produce<'_>,
     ) -> Vec<(TopicPartition, (LeaderEpoch, Producer))> {
-        let mut all = Vec::new();
-        for (name, partitions) in &asked.topics {
+        let mut batches = Vec::new();
+        for (name, partitions) in &produce.topics {
             let Ok(topic) = self.kafka.service.topic_to_publish(&self.cx, name) else {
                 continue;
             };
-            all.extend(partitions.iter().filter_map(|(index, records)| {
-                let batch = producer_of(records).and(Producer::of_kafka(records))?;
+
+            let in_order = partitions.iter().filter_map(|(index, records)| {
+                let producer = producer_of(records).and(Producer::of_kafka(records))?;
                 let at = topic.partition(index.cast_unsigned()).ok()?;
-                let leader_epoch = topic
-                    .entry
-                    .partitions
-                    .get(usize::try_from(*index).ok()?)?
-                    .leader_epoch;
-                let failed = self
-                    .producing
-                    .unverified
-                    .get(&at)
-                    .filter(|(then, _)| *then == leader_epoch);
-                (!is_early(failed.map(|(_, failed)| *failed), Some(batch)))
-                    .then_some((at, (leader_epoch, batch)))
-            }));
+                let entry = topic.entry.partitions.get(usize::try_from(*index).ok()?)?;
+
+                let unverified = match self.producing.unverified.get(&at) {
+                    Some((epoch, earlier)) if *epoch == entry.leader_epoch => Some(*earlier),
+                    Some(_) | None => None,
+                };
+                let would_overtake = is_early(unverified, Some(producer));
+                (!would_overtake).then_some((at, (entry.leader_epoch, producer)))
+            });
+            batches.extend(in_order);
         }
-        all
+        batches
     }
 }

@@ -1,7 +1,8 @@
 //! Reading for a client within its tenant's read rate.
 
-use super::rotation::{Filled, Slot};
+use super::rotation::{Filled, Memory, Slot};
 use super::{Cursor, Reading};
+use crate::service::topics::Topic;
 use pubsub_core::quota::Rate;
 use tokio::time::Instant;
 
@@ -18,35 +19,31 @@ impl Reading<'_> {
     pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
         // Check the quota only for authorized callers. Other callers must get an authorization
         // error, and learn nothing about the topic's tenant.
-        let may_read = || {
-            self.topics
-                .iter()
-                .all(|topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok())
-        };
-        let is_counted = self.service.has_tenants() && may_read();
+        let may_read = |topic: &Topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok();
+        let is_counted = self.service.has_tenants() && self.topics.iter().all(may_read);
         let admitted = if is_counted {
             self.service.admit_read(self.cx, self.topics, until).await
         } else {
             Ok(usize::MAX)
         };
+
         let filled = match admitted {
-            Ok(bytes_max) => {
-                Self {
-                    bytes_max: self.bytes_max.min(bytes_max),
+            Ok(quota_bytes) => {
+                let within_quota = Self {
+                    bytes_max: self.bytes_max.min(quota_bytes),
                     ..*self
-                }
-                .run(cursors, until, true)
-                .await
+                };
+                within_quota.run(cursors, until, Memory::Reserve).await
             }
             Err(_) if self.exact => Box::pin(self.watermarks(cursors)).await,
             Err(error) => {
                 let mut refused = Filled::default();
-                refused
-                    .failed
-                    .extend(cursors.into_iter().map(|cursor| (cursor, error.clone())));
+                let failures = cursors.into_iter().map(|cursor| (cursor, error.clone()));
+                refused.failed.extend(failures);
                 refused
             }
         };
+
         if is_counted && self.whole_batches {
             self.charge(&filled);
         }
@@ -62,11 +59,10 @@ impl Reading<'_> {
 
     /// Charges the batches of a response to the read quota.
     fn charge(&self, filled: &Filled) {
-        for (cursor, page) in filled
-            .pages
-            .iter()
-            .filter(|(_, page)| !page.batches.is_empty())
-        {
+        for (cursor, page) in &filled.pages {
+            if page.batches.is_empty() {
+                continue;
+            }
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
                 self.service
                     .charge(self.cx, topic.name.as_str(), Rate::Read, page.bytes());

@@ -22,30 +22,40 @@ impl Reading<'_> {
     /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn await_bytes(&self, cursors: &[Cursor], bytes_min: u64, until: Instant) {
         let mut slots: Vec<Slot> = cursors.iter().copied().map(Slot::new).collect();
-        let mut missing = bytes_min;
+
+        let mut missing_bytes = bytes_min;
         loop {
             self.authorize(&mut slots);
             self.probe(&mut slots).await;
             if !slots.iter().all(Slot::is_open) {
                 return;
             }
+
+            // Each round counts only the records that have arrived since the previous round.
             let mut uncounted = BTreeMap::<BrokerId, Ranges>::new();
-            for (replica, at, offsets) in slots.iter_mut().filter_map(Slot::skip_to_end) {
-                uncounted.entry(replica).or_default().push((at, offsets));
+            for slot in &mut slots {
+                if let Some(skipped) = slot.skip_to_end() {
+                    let ranges = uncounted.entry(skipped.replica).or_default();
+                    ranges.push((skipped.at, skipped.offsets));
+                }
             }
+
             for (replica, ranges) in uncounted {
-                // On an error, stop waiting. The read that follows reports the error if it also
-                // fails.
-                let bytes = self
+                let counted = self
                     .service
-                    .count_bytes_at(replica, ranges, missing)
-                    .await
-                    .unwrap_or(missing);
-                missing = missing.saturating_sub(bytes);
-                if missing == 0 {
+                    .count_bytes_at(replica, ranges, missing_bytes)
+                    .await;
+                let Ok(bytes) = counted else {
+                    // Stop waiting. The read that follows reports the error if it also fails.
+                    return;
+                };
+
+                missing_bytes = missing_bytes.saturating_sub(bytes);
+                if missing_bytes == 0 {
                     return;
                 }
             }
+
             let now = Instant::now();
             let is_stale = cursors
                 .iter()
@@ -65,13 +75,12 @@ impl Service {
         ranges: Ranges,
         enough: u64,
     ) -> ServiceResult<u64> {
-        match replica == self.id {
-            true => self.count_bytes_here(ranges, enough).await,
-            false => {
-                self.query_peer(replica, &Request::CountBytes(ranges, enough), NETWORK_GRACE)
-                    .await
-            }
+        if replica == self.id {
+            return self.count_bytes_here(ranges, enough).await;
         }
+
+        let request = Request::CountBytes(ranges, enough);
+        self.query_peer(replica, &request, NETWORK_GRACE).await
     }
 
     /// Returns the approximate size in bytes of these offset ranges in this broker's replicas.
@@ -84,14 +93,11 @@ impl Service {
         ranges: Ranges,
         enough: u64,
     ) -> ServiceResult<u64> {
+        let store = &self.broker.inner.store;
+
         let mut bytes = 0;
         for (at, offsets) in ranges {
-            let counted = self
-                .broker
-                .inner
-                .store
-                .count_bytes(at, offsets, enough - bytes)
-                .await;
+            let counted = store.count_bytes(at, offsets, enough - bytes).await;
             bytes += counted.map_err(|error| unreadable(&error))?;
             if bytes >= enough {
                 break;

@@ -17,6 +17,13 @@ use pubsub_core::record::Batch;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How much a read may return.
+#[derive(Clone, Copy)]
+struct Limit {
+    records: u64,
+    bytes: usize,
+}
+
 impl Service {
     /// Serves a fetch. The caller has authorized it and reserved its memory.
     ///
@@ -24,43 +31,55 @@ impl Service {
     /// This method is cancel safe, because it changes nothing.
     pub(in crate::service) async fn fetch_here(&self, fetch: &Fetch) -> Fetched {
         if fetch.newest {
+            // A follower learns the high watermark after the publisher does. Without asking the
+            // leader, a read could miss records that were just acknowledged.
             let reaches_end = |wanted: &&FetchPartition| {
                 let end = wanted.from.saturating_add(fetch.records_max.into());
-                self.broker
-                    .view(wanted.partition)
-                    .is_some_and(|view| end >= fetch.readable_end(&view.borrow()))
+                let view = self.broker.view(wanted.partition);
+                view.is_some_and(|view| end >= fetch.readable_end(&view.borrow()))
             };
             let near_end = fetch.partitions.iter().filter(reaches_end);
             join_all(near_end.map(|wanted| self.broker.ends().catch_up(wanted.partition))).await;
         }
+
         if fetch.wait_ms > 0 {
             self.await_change(fetch).await;
         }
-        let (mut records, mut bytes) = (u64::from(fetch.records_max), fetch.bytes_max);
-        let (began, mut fetched) = (Instant::now(), Vec::new());
+
+        let mut left = Limit {
+            records: u64::from(fetch.records_max),
+            bytes: fetch.bytes_max,
+        };
+        let started = Instant::now();
+        let mut fetched = Vec::new();
         for (index, wanted) in fetch.partitions.iter().enumerate() {
             let mut result = self.watermarks(wanted, fetch).await;
             if let Ok(page) = &mut result
-                && bytes > 0
+                && left.bytes > 0
                 && page.from < page.readable_end
             {
-                let read = self
-                    .read_page(
-                        fetch,
-                        wanted.partition,
-                        page,
-                        (records, bytes.min(wanted.bytes_max)),
-                    )
-                    .await;
-                let count = page.size().0.min(records);
-                self.broker.count_read(count);
-                (records, bytes) = (records - count, bytes.saturating_sub(page.bytes()));
-                result = read.and(result);
+                let limit = Limit {
+                    records: left.records,
+                    bytes: left.bytes.min(wanted.bytes_max),
+                };
+                let read = self.read_page(fetch, wanted.partition, page, limit).await;
+
+                let (page_records, _) = page.size();
+                let records = page_records.min(left.records);
+                self.broker.count_read(records);
+                left.records -= records;
+                left.bytes = left.bytes.saturating_sub(page.bytes());
+
+                if let Err(error) = read {
+                    result = Err(error);
+                }
             }
             fetched.push((index, result));
-            if bytes < fetch.bytes_max
-                && (records == 0 || bytes == 0 || began.elapsed() > FILL_TIME_MAX)
-            {
+
+            // A request for watermarks reads nothing, and so always covers all its partitions.
+            let has_read = left.bytes < fetch.bytes_max;
+            let is_full = left.records == 0 || left.bytes == 0;
+            if has_read && (is_full || started.elapsed() > FILL_TIME_MAX) {
                 break;
             }
         }
@@ -85,15 +104,18 @@ impl Service {
             let Some(mut view) = self.broker.view(wanted.partition) else {
                 return;
             };
+
             let leader_epoch = view.borrow().leader_epoch;
             let changed = view.wait_for(|seen| {
                 let has_records = fetch.readable_end(seen) > wanted.from.max(seen.log_start);
                 has_records || seen.role == Role::Offline || seen.leader_epoch != leader_epoch
             });
+
             // An error means that the replica was removed, which is a change too.
             let _ = changed.await;
         });
         let mut changes: FuturesUnordered<_> = changes.collect();
+
         tokio::select! {
             () = self.broker.stopping() => {}
             _ = changes.next() => {}
@@ -103,12 +125,14 @@ impl Service {
 
     /// Returns a page without records.
     async fn watermarks(&self, wanted: &FetchPartition, fetch: &Fetch) -> ServiceResult<Page> {
-        let (at, from, exact) = (wanted.partition, wanted.from, fetch.exact);
+        let at = wanted.partition;
+        let from = wanted.from;
+
         let page = self.broker.view(at).and_then(|view| {
             let seen = view.borrow();
             let may_serve = match seen.role {
                 Role::Leader => true,
-                Role::Follower => !exact || is_readable(&seen, from, fetch.isolation),
+                Role::Follower => !fetch.exact || is_readable(&seen, from, fetch.isolation),
                 Role::Offline => false,
             };
             may_serve.then(|| Page {
@@ -125,26 +149,24 @@ impl Service {
                 replica: self.id,
             })
         });
-        match page {
-            // Confirm leadership before reporting that an offset is past the end. A replaced leader
-            // may be behind, and the reader would reset its offset.
-            Some(page)
-                if !exact
-                    || from <= page.log_end
-                    || self.broker.leads(at, page.leader_epoch).await =>
-            {
-                Ok(page)
-            }
-            _ => Err(nobody(at.partition)),
+        let page = page.ok_or_else(|| nobody(at.partition))?;
+
+        // Confirm leadership before reporting that an offset is past the end. A replaced leader
+        // may be behind, and the reader would reset its offset.
+        let is_past_end = fetch.exact && from > page.log_end;
+        if is_past_end && !self.broker.leads(at, page.leader_epoch).await {
+            return Err(nobody(at.partition));
         }
+        Ok(page)
     }
 
+    /// Adds records to a page that has only watermarks.
     async fn read_page(
         &self,
         fetch: &Fetch,
         at: TopicPartition,
         page: &mut Page,
-        (records, bytes): (u64, usize),
+        limit: Limit,
     ) -> ServiceResult<()> {
         // A replica view knows the outcome of transactions only below its own readable end, so it
         // must reach at least as far as the page.
@@ -153,10 +175,13 @@ impl Service {
             .online_view(at)
             .filter(|view| fetch.readable_end(view) >= page.readable_end);
         let view = view.ok_or_else(|| nobody(at.partition))?;
-        let read = match fetch.exact {
-            true => self.read_stored(at, page, bytes).await,
-            false => self.read_plain((at, &view), page, (records, bytes)).await,
+
+        let read = if fetch.exact {
+            self.read_stored(at, page, limit.bytes).await
+        } else {
+            self.read_plain(at, &view, page, limit).await
         };
+
         if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
             page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
         }
@@ -166,17 +191,23 @@ impl Service {
     /// Fills a page with uncompressed batches.
     async fn read_plain(
         &self,
-        (at, view): (TopicPartition, &ReplicaView),
+        at: TopicPartition,
+        view: &ReplicaView,
         page: &mut Page,
-        (records, bytes): (u64, usize),
+        limit: Limit,
     ) -> Result<(), StoreError> {
-        // Each record has its own offset, so limiting the offset range to `records` avoids reading
-        // more batches than the response can hold.
-        let (store, end) = (
-            &self.broker.inner.store,
-            page.from.saturating_add(records).min(page.readable_end),
-        );
-        page.batches = store.read_visible(at, view, page.from..end, bytes).await?;
+        let store = &self.broker.inner.store;
+
+        // Each record has its own offset, so limiting the offset range to the number of records
+        // avoids reading more batches than the response can hold.
+        let end = page
+            .from
+            .saturating_add(limit.records)
+            .min(page.readable_end);
+        page.batches = store
+            .read_visible(at, view, page.from..end, limit.bytes)
+            .await?;
+
         if page.is_empty() && end < page.readable_end {
             // The records in the range were aborted or removed by compaction, and the next record
             // may be far ahead.
@@ -199,19 +230,18 @@ impl Service {
         page: &mut Page,
         bytes: usize,
     ) -> Result<(), StoreError> {
+        let store = &self.broker.inner.store;
+
         let mut from = page.from;
         while page.batches.is_empty() && from < page.readable_end {
-            let mut found = self
-                .broker
-                .inner
-                .store
-                .read(at, from, page.readable_end, bytes)
-                .await?;
-            let Some(end) = found.last().map(Batch::end_offset) else {
+            let mut batches = store.read(at, from, page.readable_end, bytes).await?;
+            let Some(end) = batches.last().map(Batch::end_offset) else {
                 break;
             };
-            found.retain(|batch| !batch.is_gap() && batch.end_offset() <= page.readable_end);
-            (from, page.batches) = (end, found);
+
+            batches.retain(|batch| !batch.is_gap() && batch.end_offset() <= page.readable_end);
+            page.batches = batches;
+            from = end;
         }
         Ok(())
     }

@@ -51,6 +51,22 @@ pub(crate) struct Filled {
     is_starved: bool,
 }
 
+/// Who accounts for the memory of a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Memory {
+    /// The read reserves memory once it knows that there are records.
+    Reserve,
+    /// The caller needs little memory, or has reserved it.
+    Provided,
+}
+
+/// Committed records that later waits ignore.
+pub(super) struct Skipped {
+    pub(super) replica: BrokerId,
+    pub(super) at: TopicPartition,
+    pub(super) offsets: Range<Offset>,
+}
+
 /// The state of one partition while a response is being filled.
 pub(super) struct Slot {
     cursor: Cursor,
@@ -74,14 +90,13 @@ pub(super) struct Slot {
 
 impl Slot {
     pub(super) fn new(cursor: Cursor) -> Self {
-        let (is_exhausted, is_final) = (false, false);
         Self {
             cursor,
             page: None,
             error: None,
             failed_at: vec![],
-            is_exhausted,
-            is_final,
+            is_exhausted: false,
+            is_final: false,
             empty_below: 0,
             rank: 0,
         }
@@ -102,13 +117,18 @@ impl Slot {
         self.is_open() && self.page.as_ref().is_none_or(is_behind)
     }
 
-    /// Makes later waits ignore the records that are committed now. Returns the replica, partition
-    /// and offsets of the newly ignored records.
-    pub(super) fn skip_to_end(&mut self) -> Option<(BrokerId, TopicPartition, Range<Offset>)> {
+    /// Makes later waits ignore the records that are committed now. Returns the newly ignored
+    /// records.
+    pub(super) fn skip_to_end(&mut self) -> Option<Skipped> {
         let page = self.page.as_ref()?;
         let offsets = page.from.max(self.empty_below)..page.readable_end;
         self.empty_below = self.empty_below.max(offsets.end);
-        (!offsets.is_empty()).then_some((page.replica, self.cursor.at, offsets))
+
+        (!offsets.is_empty()).then_some(Skipped {
+            replica: page.replica,
+            at: self.cursor.at,
+            offsets,
+        })
     }
 
     fn has_records(&self) -> bool {
@@ -119,13 +139,11 @@ impl Slot {
 
     fn fail(&mut self, replica: BrokerId, error: ServiceError) {
         self.failed_at.push(replica);
+
         // Keep a corruption error. If no other replica can serve the read, that is the error that
         // the consumer must get.
-        if self
-            .error
-            .as_ref()
-            .is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord)
-        {
+        let earlier_code = self.error.as_ref().map(ServiceError::code);
+        if earlier_code != Some(ErrorCode::CorruptRecord) {
             self.error = Some(error);
         }
     }
@@ -135,6 +153,7 @@ impl Slot {
 struct Space {
     records: u64,
     bytes: usize,
+    /// The number of pages added so far, from which slots get their rank.
     additions: usize,
 }
 
@@ -146,22 +165,22 @@ impl Space {
     /// Appends a page that continues a slot's page.
     fn add(&mut self, slot: &mut Slot, mut more: Page) {
         slot.error = None;
+
         let (records, bytes) = more.size();
         if records == 0 {
             slot.empty_below = more.readable_end;
             more.batches.clear();
         }
+
         match &mut slot.page {
             Some(page) if !page.batches.is_empty() => {
                 // Drop a page that overlaps the records read so far. That can happen because
                 // replicas that were compacted differently have different batch boundaries.
-                if more
-                    .batches
-                    .first()
-                    .is_none_or(|first| first.base_offset() < page.end())
-                {
+                let first = more.batches.first();
+                if first.is_none_or(|first| first.base_offset() < page.end()) {
                     return;
                 }
+
                 page.batches.append(&mut more.batches);
                 debug_assert!(more.aborted.is_empty(), "an exact page is read at once");
                 page.readable_end = page.readable_end.max(more.readable_end);
@@ -169,6 +188,7 @@ impl Space {
             }
             page => *page = Some(more),
         }
+
         self.records = self.records.saturating_sub(records);
         self.bytes = self.bytes.saturating_sub(bytes);
         self.additions += 1;
@@ -176,8 +196,12 @@ impl Space {
     }
 }
 
-/// A broker, and the indices of the slots to request from it.
-type Share = (BrokerId, Vec<usize>);
+/// The slots to request from one broker.
+struct Share {
+    replica: BrokerId,
+    /// Indices into the reader's slots, in the order of the request's partitions.
+    slots: Vec<usize>,
+}
 
 impl Reading<'_> {
     /// Like [`Reading::each`], for a reader that can skip the partitions that cannot be read now.
@@ -221,40 +245,45 @@ impl Reading<'_> {
             whole_batches: true,
             ..*self
         };
-        let mut pages = reading
-            .run(vec![cursor], until, false)
-            .await
-            .unless_failed()?
-            .pages;
-        pages
-            .pop()
-            .map(|(_, page)| page)
-            .ok_or_else(|| nobody(cursor.at.partition))
+        let filled = reading.run(vec![cursor], until, Memory::Provided).await;
+
+        let mut pages = filled.unless_failed()?.pages;
+        let (_, page) = pages.pop().ok_or_else(|| nobody(cursor.at.partition))?;
+        Ok(page)
     }
 
-    pub(super) async fn run(&self, cursors: Vec<Cursor>, until: Instant, reserves: bool) -> Filled {
+    /// Reads and waits in turn, until there are records or waiting is pointless.
+    pub(super) async fn run(&self, cursors: Vec<Cursor>, until: Instant, memory: Memory) -> Filled {
+        let reserves = memory == Memory::Reserve;
         let mut slots: Vec<Slot> = cursors.into_iter().map(Slot::new).collect();
-        let give_up = until.max(Instant::now() + self.retry_for);
+        let retry_until = until.max(Instant::now() + self.retry_for);
         let mut filled = Filled {
             bytes_max: self.bytes_max,
             ..Filled::default()
         };
+
         loop {
             self.authorize(&mut slots);
+
+            // Get the watermarks first, so that memory is reserved only if there are records.
             if reserves {
                 if self.service.is_excluded() {
                     self.refuse_stale(&mut slots);
                 }
                 self.probe(&mut slots).await;
             }
+
             if slots.iter().any(Slot::may_have_more) {
                 if reserves {
                     let reserved = self.reserve(&slots, until).await;
                     filled.is_starved = reserved.is_none();
-                    (filled.lease, filled.bytes_max) = reserved.unwrap_or_default();
+                    let (lease, bytes_max) = reserved.unwrap_or_default();
+                    filled.lease = lease;
+                    filled.bytes_max = bytes_max;
                 }
                 self.fill(&mut slots, filled.bytes_max).await;
             }
+
             if reserves {
                 self.refuse_stale(&mut slots);
             }
@@ -262,50 +291,65 @@ impl Reading<'_> {
                 break;
             }
 
+            // A waiting reader holds no memory.
             filled.lease = Lease::default();
-            let now = Instant::now();
-            let failed = slots.iter().filter(|slot| slot.is_exhausted).count();
-            let (is_over, wait_until) = match failed {
-                0 => (now >= until, until.min(now + SLICE)),
-                _ if failed < slots.len() => (now >= until, until.min(now + RETRY_PAUSE)),
-                _ => (
-                    now >= until && now + RETRY_PAUSE >= give_up,
-                    give_up.min(now + RETRY_PAUSE),
-                ),
-            };
-            // A slot is final when waiting can't change its result. An exact reader gets a separate
-            // result for each partition, so it returns as soon as any slot is final. For other
-            // readers, all slots must be final.
-            let finals = slots.iter().filter(|slot| slot.is_final).count();
-            if is_over
-                || self.service.is_stopping()
-                || (finals > 0 && (self.exact || finals == slots.len()))
-            {
+            let Some(wait_end) = self.next_wait_end(&slots, until, retry_until) else {
                 break;
-            }
-            self.wait(&mut slots, wait_until).await;
+            };
+            self.wait(&mut slots, wait_end).await;
+
+            // After the pause, the replicas that have failed are tried again.
             for slot in slots.iter_mut().filter(|slot| slot.is_exhausted) {
-                (slot.is_exhausted, slot.failed_at) = (false, vec![]);
+                slot.is_exhausted = false;
+                slot.failed_at = vec![];
             }
         }
+
+        // The caller may have lost its grant during the read.
         self.authorize(&mut slots);
         filled.with(slots)
     }
 
+    /// Returns when the next wait of a read without records ends, or `None` if the read is over.
+    /// `until` limits the wait for records, and `retry_until` the search for a replica.
+    fn next_wait_end(
+        &self,
+        slots: &[Slot],
+        until: Instant,
+        retry_until: Instant,
+    ) -> Option<Instant> {
+        let now = Instant::now();
+        let exhausted = slots.iter().filter(|slot| slot.is_exhausted).count();
+        let are_all_exhausted = exhausted > 0 && exhausted == slots.len();
+        let may_retry = are_all_exhausted && now + RETRY_PAUSE < retry_until;
+        let is_out_of_time = now >= until && !may_retry;
+
+        // A slot is final when waiting can't change its result. An exact reader gets a separate
+        // result for each partition, so it returns as soon as any slot is final. For other
+        // readers, all slots must be final.
+        let finals = slots.iter().filter(|slot| slot.is_final).count();
+        let is_decided = finals > 0 && (self.exact || finals == slots.len());
+
+        if is_out_of_time || self.service.is_stopping() || is_decided {
+            None
+        } else if exhausted == 0 {
+            Some(until.min(now + SLICE))
+        } else if are_all_exhausted {
+            Some(retry_until.min(now + RETRY_PAUSE))
+        } else {
+            Some(until.min(now + RETRY_PAUSE))
+        }
+    }
+
+    /// Reserves memory for the response. Returns the lease and the size limit that it allows.
     async fn reserve(&self, slots: &[Slot], until: Instant) -> Option<(Lease, usize)> {
-        let unread = slots
-            .iter()
-            .filter(|slot| slot.may_have_more())
-            .map(|slot| slot.cursor.at);
-        let batch_bytes = self.service.read_bytes(unread);
-        self.service
-            .memory
-            .reserve(
-                self.cx.connection.as_ref(),
-                batch_bytes,
-                self.bytes_max,
-                until,
-            )
+        let unread = slots.iter().filter(|slot| slot.may_have_more());
+        let batch_bytes = self.service.read_bytes(unread.map(|slot| slot.cursor.at));
+
+        let connection = self.cx.connection.as_ref();
+        let memory = &self.service.memory;
+        memory
+            .reserve(connection, batch_bytes, self.bytes_max, until)
             .await
     }
 
@@ -314,19 +358,21 @@ impl Reading<'_> {
     pub(super) fn authorize(&self, slots: &mut [Slot]) {
         let image = self.service.broker.image();
         let refusal = |topic: &Topic| {
-            let is_gone = image
+            if let Err(denied) = self.cx.may_consume(topic.name.as_str(), self.group) {
+                return Some((topic.id, denied));
+            }
+            let exists = image
                 .as_ref()
-                .is_none_or(|image| !image.topics.contains_key(&topic.id));
-            let denied = self.cx.may_consume(topic.name.as_str(), self.group).err();
-            Some((
-                topic.id,
-                denied.or_else(|| is_gone.then(|| topic_not_found(topic.name.as_str())))?,
-            ))
+                .is_some_and(|image| image.topics.contains_key(&topic.id));
+            (!exists).then(|| (topic.id, topic_not_found(topic.name.as_str())))
         };
         let refused: BTreeMap<_, _> = self.topics.iter().filter_map(refusal).collect();
+
         for slot in slots {
             if let Some(error) = refused.get(&slot.cursor.at.topic) {
-                (slot.page, slot.error, slot.is_final) = (None, Some(error.clone()), true);
+                slot.page = None;
+                slot.error = Some(error.clone());
+                slot.is_final = true;
             }
         }
     }
@@ -338,14 +384,17 @@ impl Reading<'_> {
             if shares.is_empty() {
                 return;
             }
-            let probes = shares.iter().map(|(replica, share)| {
+
+            let probes = shares.iter().map(|share| {
                 let fetch = Fetch {
                     newest: self.newest,
-                    ..self.request(slots, share, Slot::next_offset)
+                    ..self.watermarks_request(slots, share, Slot::next_offset)
                 };
-                self.service.fetch_at(*replica, fetch, false)
+                self.service.fetch_at(share.replica, fetch, false)
             });
-            for (share, fetched) in shares.iter().zip(join_all(probes).await) {
+            let responses = join_all(probes).await;
+
+            for (share, fetched) in shares.iter().zip(responses) {
                 self.note_watermarks(slots, share, fetched);
             }
         }
@@ -353,25 +402,29 @@ impl Reading<'_> {
 
     /// Waits until a partition has records, or something else changes.
     pub(super) async fn wait(&self, slots: &mut [Slot], until: Instant) {
-        let began = Instant::now();
+        let started = Instant::now();
+
         // Round up, so that the deadline has passed when the response arrives.
-        let wait_ms = until
-            .saturating_duration_since(began)
-            .as_micros()
-            .div_ceil(1_000);
-        let wait_ms = u64::try_from(wait_ms).unwrap_or(u64::MAX);
+        let wait_us = until.saturating_duration_since(started).as_micros();
+        let wait_ms = u64::try_from(wait_us.div_ceil(1_000)).unwrap_or(u64::MAX);
+
         let mut waits = FuturesUnordered::new();
         for share in self.shares(slots, 0..slots.len(), |slot| slot.page.is_some()) {
             let after_known = |slot: &Slot| slot.next_offset().max(slot.empty_below);
             let fetch = Fetch {
                 wait_ms,
-                ..self.request(slots, &share.1, after_known)
+                ..self.watermarks_request(slots, &share, after_known)
             };
-            waits.push(async move { (self.service.fetch_at(share.0, fetch, false).await, share) });
+            waits.push(async move {
+                let fetched = self.service.fetch_at(share.replica, fetch, false).await;
+                (fetched, share)
+            });
         }
         if waits.is_empty() {
-            return tokio::time::sleep_until(until).await;
+            tokio::time::sleep_until(until).await;
+            return;
         }
+
         while let Some((fetched, share)) = waits.next().await {
             // A stopping broker gives up its replicas. Ignore the resulting errors, so that a
             // waiting reader does not see a failure.
@@ -379,23 +432,24 @@ impl Reading<'_> {
                 return;
             }
             self.note_watermarks(slots, &share, fetched);
+
             let is_early = Instant::now() < until;
-            if share
-                .1
-                .iter()
-                .any(|index| slots[*index].may_have_more() || slots[*index].is_final)
-            {
+            let ends_wait = |index: &usize| slots[*index].may_have_more() || slots[*index].is_final;
+            if share.slots.iter().any(ends_wait) {
                 return;
-            } else if is_early {
-                return tokio::time::sleep_until(until.min(began + WAIT_MIN)).await;
+            }
+            if is_early {
+                tokio::time::sleep_until(until.min(started + WAIT_MIN)).await;
+                return;
             }
         }
     }
 
-    fn note_watermarks(&self, slots: &mut [Slot], (replica, share): &Share, fetched: Fetched) {
+    fn note_watermarks(&self, slots: &mut [Slot], share: &Share, fetched: Fetched) {
         for (index, result) in fetched {
-            let slot = &mut slots[share[index]];
+            let slot = &mut slots[share.slots[index]];
             let before = slot.page.take();
+
             match result {
                 Ok(mut page) => {
                     // Keep the reader's position. Only an actual read, not a watermark update, may
@@ -403,10 +457,12 @@ impl Reading<'_> {
                     if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
                         page.from = before.from;
                     }
+
                     slot.is_final = self.is_misplaced(slot.cursor, &page);
-                    (slot.page, slot.error) = (Some(page), None);
+                    slot.page = Some(page);
+                    slot.error = None;
                 }
-                Err(error) => slot.fail(*replica, error),
+                Err(error) => slot.fail(share.replica, error),
             }
         }
     }
@@ -417,10 +473,11 @@ impl Reading<'_> {
         if !self.exact {
             return is_beyond(page.from, page.log_end);
         }
-        !cursor.is_in_log(page)
-            || cursor
-                .leader_epoch
-                .is_some_and(|expected| expected != page.leader_epoch)
+
+        let has_other_epoch = cursor
+            .leader_epoch
+            .is_some_and(|expected| expected != page.leader_epoch);
+        !cursor.is_in_log(page) || has_other_epoch
     }
 
     /// Reads until the response is full: first the cached remainders of batches, then the
@@ -431,76 +488,86 @@ impl Reading<'_> {
             bytes: bytes_max,
             additions: 0,
         };
+
         for slot in slots.iter_mut().filter(|slot| slot.is_open()) {
             if !space.is_full()
                 && let Some(page) = &slot.page
-                && let Some(rest) = self
-                    .remainder(slot.cursor)
-                    .and_then(|cached| cached.continuing(page))
+                && let Some(cached) = self.remainder(slot.cursor)
+                && let Some(rest) = cached.continuing(page)
             {
-                self.service
-                    .broker
-                    .count_read(rest.size().0.min(space.records));
+                let (records, _) = rest.size();
+                self.service.broker.count_read(records.min(space.records));
                 space.add(slot, rest);
             }
         }
+
         let mut unread: Vec<usize> = (0..slots.len())
             .filter(|index| slots[*index].may_have_more())
             .collect();
+
+        // Start elsewhere each time, so that a busy partition cannot starve the others. The
+        // partitions of an exact reader keep their order, so its brokers are rotated instead.
         if !self.exact {
             self.rotate(&mut unread);
         }
-        let began = Instant::now();
+
+        let started = Instant::now();
         while !unread.is_empty() {
             let mut shares = self.shares(slots, unread.drain(..), |_| true);
             if self.exact {
                 self.rotate(&mut shares);
             }
+
             for share in shares {
-                if space.is_full() || (space.bytes < bytes_max && began.elapsed() > FILL_TIME_MAX) {
+                let has_records = space.bytes < bytes_max;
+                if space.is_full() || (has_records && started.elapsed() > FILL_TIME_MAX) {
                     return;
                 }
-                unread.extend(self.read(slots, share, &mut space).await);
+                let failed = self.read(slots, share, &mut space).await;
+                unread.extend(failed);
             }
         }
     }
 
     /// Reads from one broker, and returns the slots that failed and must be requested from another.
-    async fn read(
-        &self,
-        slots: &mut [Slot],
-        (replica, share): Share,
-        space: &mut Space,
-    ) -> Vec<usize> {
-        let known = slots[share[0]].page.as_ref().map(|page| page.replica);
+    async fn read(&self, slots: &mut [Slot], share: Share, space: &mut Space) -> Vec<usize> {
+        let first_page = slots[share.slots[0]].page.as_ref();
+        let probed_replica = first_page.map(|page| page.replica);
+        let has_responded = probed_replica == Some(share.replica);
+
         let fetch = Fetch {
             records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
             bytes_max: space.bytes,
-            newest: self.newest && known.is_none(),
-            ..self.request(slots, &share, Slot::next_offset)
+            // A probe has already asked for the newest end.
+            newest: self.newest && probed_replica.is_none(),
+            ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
-        let mut failed = Vec::new();
-        for (index, result) in self
+        let fetched = self
             .service
-            .fetch_at(replica, fetch, known == Some(replica))
-            .await
-        {
-            let slot = &mut slots[share[index]];
+            .fetch_at(share.replica, fetch, has_responded)
+            .await;
+
+        let mut failed = Vec::new();
+        for (index, result) in fetched {
+            let slot_index = share.slots[index];
+            let slot = &mut slots[slot_index];
             match result {
                 Ok(more) => {
-                    let (records, bytes) = more.size();
                     // Cache the last batch if the reader may consume only part of it. The size
                     // check uses half of the remaining space, because records are larger in JSON
                     // than in a batch.
-                    if !self.whole_batches && (records > space.records || bytes > space.bytes / 2) {
+                    let (records, bytes) = more.size();
+                    let may_not_fit = records > space.records || bytes > space.bytes / 2;
+                    if !self.whole_batches && may_not_fit {
                         self.service.pages.keep_last_batch(slot.cursor.at, &more);
                     }
+
                     slot.is_final = self.is_misplaced(slot.cursor, &more);
                     space.add(slot, more);
                 }
                 Err(error) => {
-                    slot.fail(replica, error);
-                    failed.push(share[index]);
+                    slot.fail(share.replica, error);
+                    failed.push(slot_index);
                 }
             }
         }
@@ -515,16 +582,21 @@ impl Reading<'_> {
         order: impl Iterator<Item = usize>,
         selects: impl Fn(&Slot) -> bool,
     ) -> Vec<Share> {
-        let (image, mut shares) = (self.service.broker.image(), Vec::<Share>::new());
+        let image = self.service.broker.image();
+
+        let mut shares = Vec::<Share>::new();
         for index in order {
             let slot = &mut slots[index];
             if slot.is_open()
                 && selects(slot)
                 && let Some(replica) = self.route(image.as_deref(), slot)
             {
-                match shares.iter_mut().find(|(known, _)| *known == replica) {
-                    Some((_, share)) => share.push(index),
-                    None => shares.push((replica, vec![index])),
+                match shares.iter_mut().find(|share| share.replica == replica) {
+                    Some(share) => share.slots.push(index),
+                    None => shares.push(Share {
+                        replica,
+                        slots: vec![index],
+                    }),
                 }
             }
         }
@@ -534,15 +606,19 @@ impl Reading<'_> {
     /// Returns the replica to try next. If there is none, marks the slot as exhausted.
     fn route(&self, image: Option<&Image>, slot: &mut Slot) -> Option<BrokerId> {
         let at = slot.cursor.at;
-        let last = slot.page.as_ref().map(|page| page.replica);
+        let previous = slot.page.as_ref().map(|page| page.replica);
         let candidates = image.and_then(|image| {
-            Some(self.candidates(image, image.partition(at)?, slot.cursor, last))
+            let entry = image.partition(at)?;
+            Some(self.candidates(image, entry, slot.cursor, previous))
         });
+
+        // Take the best candidate, but try those that this broker is cut off from last.
         let untried = candidates
             .into_iter()
             .flatten()
             .filter(|replica| !slot.failed_at.contains(replica));
         let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
+
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
             // Do not retry for an exact reader that is restricted to this broker. That client looks
@@ -553,70 +629,72 @@ impl Reading<'_> {
         next
     }
 
-    /// Returns a request for watermarks.
-    fn request(&self, slots: &[Slot], share: &[usize], from: impl Fn(&Slot) -> Offset) -> Fetch {
-        let partitions = share
-            .iter()
-            .map(|index| &slots[*index])
-            .map(|slot| FetchPartition {
+    /// Returns a request that neither waits nor reads records.
+    fn watermarks_request(
+        &self,
+        slots: &[Slot],
+        share: &Share,
+        from: impl Fn(&Slot) -> Offset,
+    ) -> Fetch {
+        let partitions = share.slots.iter().map(|index| {
+            let slot = &slots[*index];
+            FetchPartition {
                 partition: slot.cursor.at,
                 from: from(slot),
                 bytes_max: slot.cursor.bytes_max,
-            });
-        let Self {
-            records_max,
-            exact,
-            isolation,
-            ..
-        } = *self;
+            }
+        });
+
         Fetch {
             partitions: partitions.collect(),
-            records_max,
+            records_max: self.records_max,
             bytes_max: 0,
             wait_ms: 0,
             newest: false,
-            exact,
-            isolation,
+            exact: self.exact,
+            isolation: self.isolation,
         }
     }
 
     /// Returns the cached batch that a reader has partly consumed.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
-        let cached =
-            (!self.whole_batches).then(|| self.service.pages.find(cursor.at, cursor.from))??;
+        if self.whole_batches {
+            return None;
+        }
+
+        let cached = self.service.pages.find(cursor.at, cursor.from)?;
         (cached.reach.start < cursor.from).then_some(cached)
     }
 
     fn rotate<T>(&self, choices: &mut [T]) {
         if choices.len() > 1 {
-            choices.rotate_left(
-                usize::try_from(self.service.turn()).unwrap_or_default() % choices.len(),
-            );
+            let turn = usize::try_from(self.service.turn()).unwrap_or_default();
+            choices.rotate_left(turn % choices.len());
         }
     }
 }
 
 impl Filled {
+    /// Adds the result of each slot, and resizes the lease to the memory that the pages use.
     pub(super) fn with(mut self, mut slots: Vec<Slot>) -> Self {
         slots.sort_by_key(|slot| slot.rank);
-        for Slot {
-            cursor,
-            page,
-            error,
-            ..
-        } in slots
-        {
-            match (page, error) {
-                (Some(page), error) if error.is_none() || !page.batches.is_empty() => {
-                    self.pages.push((cursor, page))
+
+        for slot in slots {
+            let cursor = slot.cursor;
+            match slot.page {
+                // Records that were read are delivered even if a later attempt failed.
+                Some(page) if slot.error.is_none() || !page.batches.is_empty() => {
+                    self.pages.push((cursor, page));
                 }
-                (_, error) => self
-                    .failed
-                    .push((cursor, error.unwrap_or_else(|| nobody(cursor.at.partition)))),
+                Some(_) | None => {
+                    let error = slot.error.unwrap_or_else(|| nobody(cursor.at.partition));
+                    self.failed.push((cursor, error));
+                }
             }
         }
-        self.lease
-            .resize(self.pages.iter().map(|(_, page)| page.bytes()).sum());
+
+        let used_bytes = self.pages.iter().map(|(_, page)| page.bytes()).sum();
+        self.lease.resize(used_bytes);
         self
     }
 
