@@ -104,35 +104,41 @@ impl Controller {
     ) {
         let place = &self.context.config.place;
         let mut watch = Watch::start(&self.context.kube, &place.watched);
-        let (survey, mut surveys) = mpsc::channel(1);
-        let chores = survey::every(
+
+        let (survey_tx, mut surveys) = mpsc::channel(1);
+        let surveying = survey::every(
             self.context.brokers.clone(),
             self.context.config.resync,
-            survey,
+            survey_tx,
         );
-        let chores = tokio::spawn(lost.clone().run_until_cancelled_owned(chores));
+        let surveying = tokio::spawn(lost.clone().run_until_cancelled_owned(surveying));
+
+        // The tenants may already be listed, so treat the current value as a change.
         let mut tenancy = self.context.tenancy.subscribe();
         tenancy.mark_changed();
-        let mut beat = tokio::time::interval(Duration::from_secs(1));
+        let mut gauge_timer = tokio::time::interval(Duration::from_secs(1));
+
         info!(watched = ?place.watched, "reconciling topics");
         loop {
             self.pulse.turns.fetch_add(1, Ordering::Relaxed);
             self.begin_passes();
-            let next = self.queue.next().filter(|_| self.may_begin());
+
+            let next_due = self.queue.next().filter(|_| self.may_begin());
             tokio::select! {
                 biased;
                 () = lost.cancelled() => break,
                 () = stop.cancelled() => break,
                 Ok(()) = tenancy.changed() => self.tenancy_changed(tenancy.borrow_and_update().clone()),
                 Some(ended) = self.passes.join_next() => self.end_pass(ended),
-                seen = watch.next() => self.watched(seen),
-                Some(heard) = feed.recv() => self.heard(heard),
-                Some(survey) = surveys.recv() => self.surveyed(survey),
-                () = sleep_until(next) => {}
-                _ = beat.tick() => self.count(watch.refused()),
+                seen = watch.next() => self.handle_watch_event(seen),
+                Some(heard) = feed.recv() => self.handle_feed_event(heard),
+                Some(survey) = surveys.recv() => self.handle_survey(survey),
+                () = sleep_until(next_due) => {}
+                _ = gauge_timer.tick() => self.update_gauges(watch.refused()),
             }
         }
-        chores.abort();
+
+        surveying.abort();
         if !lost.is_cancelled() {
             let ended = async { while self.passes.join_next().await.is_some() {} };
             tokio::select! {
@@ -141,6 +147,7 @@ impl Controller {
                 _ = tokio::time::timeout(DRAIN_TIME_MAX, ended) => {}
             }
         }
+
         self.passes.shutdown().await;
         self.context.metrics.forget_topics();
         self.pulse.synced.store(false, Ordering::Relaxed);
@@ -163,27 +170,31 @@ impl Controller {
                 self.queue.done(&key, false);
                 continue;
             };
+
+            let groups = self.groups.as_ref().map(|groups| {
+                let of_topic = groups.get(entry.topic.topic_name());
+                of_topic.cloned().unwrap_or_default()
+            });
             let job = Job {
                 topic: Arc::clone(&entry.topic),
                 rival: self.objects.rival(&key),
                 foreign_rival: self.objects.foreign_rival(&key),
                 heir: self.objects.heir(&key, &tenancy),
                 tenancy,
-                groups: self.groups.as_ref().map(|groups| {
-                    let found = groups.get(entry.topic.topic_name());
-                    found.cloned().unwrap_or_default()
-                }),
+                groups,
                 generation_since: entry.generation_since,
                 observed_at: entry.observed_at,
                 counters_at: entry.counters_at,
                 held_up_since: entry.held_up_since,
             };
+
             let context = Arc::clone(&self.context);
             self.passes.spawn(async move {
                 let done = reconcile(&context, job).await;
                 (key, done)
             });
         }
+
         let depth = i64::try_from(self.queue.depth(now)).unwrap_or(i64::MAX);
         self.context.metrics.queue_depth.set(depth);
     }
@@ -198,15 +209,14 @@ impl Controller {
                 std::process::abort();
             }
         };
+
         let now = Instant::now();
         self.queue.done(&key, done.again == Again::BackOff);
-        let known = self
-            .objects
-            .get(&key)
-            .map(|entry| entry.topic.metadata.uid.clone());
-        if let Some(topic) = done
-            .topic
-            .filter(|topic| known == Some(topic.metadata.uid.clone()))
+
+        // The object may have been deleted, or recreated under its name, during the pass.
+        if let Some(topic) = done.topic
+            && let Some(cached) = self.objects.get(&key)
+            && cached.topic.metadata.uid == topic.metadata.uid
         {
             // Cache the version that this pass wrote. It may include changes that others made just
             // before the write. Those changes must be detected here, because the same version is
@@ -215,25 +225,29 @@ impl Controller {
                 self.queue.ask(key.clone(), now);
             }
         }
+
         let Some(entry) = self.objects.get_mut(&key) else {
             return;
         };
         entry.observed_at = done.observed_at;
         entry.counters_at = done.counters_at;
         entry.held_up_since = done.held_up_since;
-        let settled = entry.topic.status.as_ref().is_some_and(|status| {
+
+        let is_ready = entry.topic.status.as_ref().is_some_and(|status| {
             status.observed_generation == entry.topic.metadata.generation
                 && status::condition(status, "Ready") == Some("True")
         });
-        if settled && !entry.was_ready {
+        if is_ready && !entry.was_ready {
             entry.was_ready = true;
             self.context.topic_is_ready.notify_one();
-            let taken = now.saturating_duration_since(entry.generation_since);
+
+            let elapsed = now.saturating_duration_since(entry.generation_since);
             self.context
                 .metrics
                 .ready_seconds
-                .observe(taken.as_secs_f64());
+                .observe(elapsed.as_secs_f64());
         }
+
         let wait = match done.again {
             Again::Resync => jittered(self.context.config.resync, rand::random()),
             Again::Soon => SOON,
@@ -243,13 +257,15 @@ impl Controller {
             }
             Again::Never => return,
         };
+
+        // Come back when the observation becomes stale, so that the status reports that in time.
         let stale_at = done
             .observed_at
             .map(|at| at + self.context.config.observation_age + MOMENT);
         self.queue.ask(key, next_poll(now, wait, stale_at));
     }
 
-    fn watched(&mut self, seen: watch::Seen<Topic>) {
+    fn handle_watch_event(&mut self, seen: watch::Seen<Topic>) {
         let now = Instant::now();
         match seen {
             watch::Seen::Object(topic) => {
@@ -258,56 +274,63 @@ impl Controller {
                     self.queue.ask(key, now);
                 }
             }
-            watch::Seen::Gone(key) => self.gone(&key),
+            watch::Seen::Gone(key) => self.remove_object(&key),
             watch::Seen::Listed {
                 keys,
                 namespace,
                 complete,
             } => {
-                let here = |key: &Key| namespace.as_ref().is_none_or(|name| *name == key.namespace);
-                for key in self
-                    .objects
-                    .keys()
-                    .into_iter()
-                    .filter(|key| here(key) && !keys.contains(key))
-                {
-                    self.gone(&key);
+                // An object that the list lacks was deleted while the watch was interrupted.
+                let is_covered =
+                    |key: &Key| namespace.as_ref().is_none_or(|name| *name == key.namespace);
+                for key in self.objects.keys() {
+                    if is_covered(&key) && !keys.contains(&key) {
+                        self.remove_object(&key);
+                    }
                 }
-                self.synced(complete);
+                self.update_synced(complete);
             }
-            watch::Seen::Refused { complete } => self.synced(complete),
+            watch::Seen::Refused { complete } => self.update_synced(complete),
         }
     }
 
     fn tenancy_changed(&mut self, tenancy: Option<Arc<Tenancy>>) {
         self.tenancy = tenancy;
-        self.synced(false);
-        self.heard(Heard::Anything);
+        self.update_synced(false);
+        self.handle_feed_event(Heard::Anything);
     }
 
-    fn synced(&mut self, complete: bool) {
-        self.listed |= complete;
-        if self.listed && self.tenancy.is_some() && !self.pulse.synced.swap(true, Ordering::Relaxed)
-        {
+    /// Lets passes begin once both the objects and the tenants have been listed.
+    fn update_synced(&mut self, is_list_complete: bool) {
+        self.listed |= is_list_complete;
+        if !self.listed || self.tenancy.is_none() {
+            return;
+        }
+
+        let was_synced = self.pulse.synced.swap(true, Ordering::Relaxed);
+        if !was_synced {
             info!(topics = self.objects.keys().len(), "all topics listed");
         }
     }
 
-    fn gone(&mut self, key: &Key) {
+    /// Forgets a deleted object, and queues the other objects that declare its topic.
+    fn remove_object(&mut self, key: &Key) {
         self.queue.forget(key);
         let Some((topic, others)) = self.objects.remove(key) else {
             return;
         };
-        let now = Instant::now();
+
         // The topic outlives this object if the policy retains it or if other objects declare it.
         // Releasing the topic lets other objects, including those of other operators, see that it
         // has no owner.
-        let left =
+        let topic_remains =
             topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
+        let now = Instant::now();
         for other in others {
             self.queue.ask(other, now);
         }
-        if left && let Some(owner) = Owner::of(&topic) {
+
+        if topic_remains && let Some(owner) = Owner::of(&topic) {
             let home = self.context.config.place.namespace.clone();
             let brokers = self.context.brokers.clone();
             let name = topic.topic_name().to_owned();
@@ -319,7 +342,7 @@ impl Controller {
         }
     }
 
-    fn heard(&mut self, heard: Heard) {
+    fn handle_feed_event(&mut self, heard: Heard) {
         let now = Instant::now();
         match heard {
             Heard::Topic(name) => {
@@ -335,16 +358,15 @@ impl Controller {
         }
     }
 
-    fn surveyed(&mut self, survey: Survey) {
+    fn handle_survey(&mut self, survey: Survey) {
+        // Keep the last known groups if this survey could not fetch them.
         self.groups = survey.groups.or(self.groups.take());
+
         let Some(owners) = survey.owners else { return };
         let watched = &self.context.config.place.watched;
         let unmanaged = survey::unmanaged(&owners, watched, &self.objects);
-        let before = self
-            .context
-            .metrics
-            .unmanaged
-            .set(i64::try_from(unmanaged.len()).unwrap_or(i64::MAX));
+        let count = i64::try_from(unmanaged.len()).unwrap_or(i64::MAX);
+        let before = self.context.metrics.unmanaged.set(count);
         if usize::try_from(before) != Ok(unmanaged.len()) {
             let shown: Vec<_> = unmanaged.iter().take(20).collect();
             info!(count = unmanaged.len(), first = ?shown, "topics that no object owns are ignored");
@@ -353,37 +375,34 @@ impl Controller {
 
     /// Updates the gauges that count objects and namespaces that cannot be listed. Runs on a timer,
     /// because no events arrive during an outage.
-    fn count(&self, refused: usize) {
-        self.context
-            .metrics
-            .namespaces_refused
-            .set(i64::try_from(refused).unwrap_or(i64::MAX));
+    fn update_gauges(&self, namespaces_refused: usize) {
+        let metrics = &self.context.metrics;
+        let refused = i64::try_from(namespaces_refused).unwrap_or(i64::MAX);
+        metrics.namespaces_refused.set(refused);
+
         let mut ready: BTreeMap<&'static str, i64> =
             [("True", 0), ("False", 0), ("Unknown", 0)].into();
         let tenancy = self.tenancy.clone().unwrap_or_default();
         // Objects that are ignored must not raise the alert for Topics that are not ready.
         let is_served =
             |topic: &Topic| tenancy.standing(&Key::of(topic).namespace) != Standing::Ignored;
-        for entry in self
-            .objects
-            .entries()
-            .filter(|entry| is_served(&entry.topic))
-        {
-            let status = entry
-                .topic
-                .status
-                .as_ref()
-                .and_then(|status| status::condition(status, "Ready"));
-            let label = match status {
+
+        for entry in self.objects.entries() {
+            if !is_served(&entry.topic) {
+                continue;
+            }
+
+            let status = entry.topic.status.as_ref();
+            let label = match status.and_then(|status| status::condition(status, "Ready")) {
                 Some("True") => "True",
                 Some("False") => "False",
                 Some(_) | None => "Unknown",
             };
             *ready.entry(label).or_default() += 1;
         }
+
         for (ready, count) in ready {
-            self.context
-                .metrics
+            metrics
                 .topics
                 .get_or_create(&ReadyLabel { ready })
                 .set(count);

@@ -34,21 +34,19 @@ impl Observed {
     /// Returns how many brokers can accept a replica. A broker that is down counts for a new topic,
     /// because it gets its replicas when it returns. It does not count when replicas are added to
     /// an existing topic, because that change would stall until the broker returns.
-    fn room(&self, is_new: bool) -> u32 {
-        let takes = |broker: &&BrokerDescription| match broker.state {
+    fn brokers_available(&self, is_new: bool) -> u32 {
+        let accepts = |broker: &&BrokerDescription| match broker.state {
             BrokerStanding::Active => true,
             BrokerStanding::Fenced => is_new && !broker.draining,
             BrokerStanding::Draining | BrokerStanding::Drained => false,
         };
-        u32::try_from(self.brokers.iter().filter(takes).count()).unwrap_or(u32::MAX)
+        u32::try_from(self.brokers.iter().filter(accepts).count()).unwrap_or(u32::MAX)
     }
 
     /// Returns the topic's owner as stored on the brokers.
     pub fn owner(&self) -> Option<Owner> {
-        self.topic
-            .as_ref()
-            .and_then(|topic| topic.config.owner.as_ref())
-            .and_then(Owner::read)
+        let stored = self.topic.as_ref()?.config.owner.as_ref()?;
+        Owner::read(stored)
     }
 }
 
@@ -165,101 +163,180 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
         );
         return refuse(Objection::NotSupported, message);
     }
-    let holder = observed.owner().map(|owner| owner.uid);
-    let holder = holder.as_deref();
-    if let Some(rival) = claim
-        .rival
-        .as_ref()
-        .filter(|rival| rival.goes_before(&claim.me, holder))
+
+    let owner_uid = observed.owner().map(|owner| owner.uid);
+    let owner_uid = owner_uid.as_deref();
+    if let Some(rival) = &claim.rival
+        && rival.goes_before(&claim.me, owner_uid)
     {
         return refuse(Objection::NameConflict, conflict(name, rival, true));
     }
-    if holder != Some(claim.me.uid.as_str())
+    if owner_uid != Some(claim.me.uid.as_str())
         && let Err((objection, message)) = namespaces::check(name, observed.topic.as_ref(), claim)
     {
         return refuse(objection, message);
     }
-    let Some(topic) = &observed.topic else {
-        if let Some(rival) = claim
-            .foreign_rival
-            .as_ref()
-            .filter(|rival| rival.goes_before(&claim.me, None))
+
+    let planner = Planner {
+        spec,
+        name,
+        desired,
+        claim,
+        observed,
+    };
+    match &observed.topic {
+        None => planner.create(),
+        Some(topic) => planner.existing(topic, owner_uid),
+    }
+}
+
+/// The inputs of a plan for a spec that the cluster supports.
+struct Planner<'a> {
+    spec: &'a TopicSpec,
+    name: &'a str,
+    desired: Desired,
+    claim: &'a Claim,
+    observed: &'a Observed,
+}
+
+impl Planner<'_> {
+    /// Plans for a topic that does not exist.
+    fn create(&self) -> Plan {
+        let name = self.name;
+        let me = &self.claim.me;
+
+        if let Some(rival) = &self.claim.foreign_rival
+            && rival.goes_before(me, None)
         {
             let message = format!(
                 "the older Topic {rival} also declares topic {name}; use another topicName"
             );
             return refuse(Objection::NameConflict, message);
         }
-        return match too_few(&desired, None, observed) {
-            Some(message) => Plan::Wait {
+        if let Some(message) = too_few(&self.desired, None, self.observed) {
+            return Plan::Wait {
                 obstacle: Obstacle::InsufficientBrokers,
                 message,
-            },
-            None => Plan::Create(Box::new(desired.creation(name, claim.me.to_value()))),
+            };
+        }
+
+        Plan::Create(Box::new(self.desired.creation(name, me.to_value())))
+    }
+
+    /// Plans for a topic that exists, according to who owns it.
+    fn existing(&self, topic: &TopicDescription, owner_uid: Option<&str>) -> Plan {
+        let name = self.name;
+        let me = &self.claim.me;
+
+        let Some(stored) = &topic.config.owner else {
+            return self.adopt(topic, false);
         };
-    };
-    match &topic.config.owner {
-        None => adopt(
-            spec.adoption_policy,
-            name,
-            false,
-            &desired,
-            claim,
-            topic,
-            observed,
-        ),
-        Some(stored) => match Owner::read(stored) {
-            None if Assignment::read(stored).is_some() => adopt(
-                spec.adoption_policy,
-                name,
-                true,
-                &desired,
-                claim,
-                topic,
-                observed,
-            ),
-            None => refuse(
-                Objection::NameConflict,
-                format!("topic {name} is managed by something other than a Topic: {stored}"),
-            ),
-            Some(owner) if owner.uid == claim.me.uid => {
-                let drifted = owner.generation == claim.me.generation;
-                let why = if drifted { Why::Drifted } else { Why::Updated };
-                match change(&desired, claim, topic, observed, why, false) {
-                    // Pausing the object creates a new generation without changing any setting.
-                    // That generation is stored on the brokers only when the object is resumed.
-                    Plan::Alter(change) if spec.paused && change.differences.is_empty() => {
-                        Plan::Nothing
-                    }
-                    plan => plan,
-                }
+        let Some(owner) = Owner::read(stored) else {
+            // A topic that is only assigned to a namespace belongs to no object.
+            if Assignment::read(stored).is_some() {
+                return self.adopt(topic, true);
             }
-            Some(owner) if claim.owner_is_gone || same_place(&owner, &claim.me) => {
-                let _ = owner;
-                adopt(
-                    spec.adoption_policy,
-                    name,
-                    true,
-                    &desired,
-                    claim,
-                    topic,
-                    observed,
-                )
+            let message =
+                format!("topic {name} is managed by something other than a Topic: {stored}");
+            return refuse(Objection::NameConflict, message);
+        };
+
+        if owner.uid == me.uid {
+            return self.update(topic, &owner);
+        }
+        if self.claim.owner_is_gone || same_place(&owner, me) {
+            return self.adopt(topic, true);
+        }
+        if owner.namespace != me.namespace {
+            let message = format!(
+                "topic {name} belongs to Topic {owner}, which allows a transfer to this namespace; \
+                 set its deletionPolicy to Retain and delete it"
+            );
+            return refuse(Objection::NameConflict, message);
+        }
+        if me.goes_before(&owner, owner_uid) {
+            return self.change(topic, Why::TakenOver, true);
+        }
+
+        // The owner is an older object that another operator manages. If this operator managed it,
+        // the check of `claim.rival` in `plan` would have refused already.
+        refuse(Objection::NameConflict, conflict(name, &owner, false))
+    }
+
+    /// Plans for a topic that this object owns. `stored` has the generation that was last applied.
+    fn update(&self, topic: &TopicDescription, stored: &Owner) -> Plan {
+        let why = if stored.generation == self.claim.me.generation {
+            Why::Drifted
+        } else {
+            Why::Updated
+        };
+
+        match self.change(topic, why, false) {
+            // Pausing the object creates a new generation without changing any setting. That
+            // generation is stored on the brokers only when the object is resumed.
+            Plan::Alter(change) if self.spec.paused && change.differences.is_empty() => {
+                Plan::Nothing
             }
-            Some(owner) if owner.namespace != claim.me.namespace => refuse(
-                Objection::NameConflict,
-                format!(
-                    "topic {name} belongs to Topic {owner}, which allows a transfer to this namespace; set its deletionPolicy to \
-                     Retain and delete it"
-                ),
-            ),
-            Some(owner) if claim.me.goes_before(&owner, holder) => {
-                change(&desired, claim, topic, observed, Why::TakenOver, true)
+            plan => plan,
+        }
+    }
+
+    /// Plans for a topic that no object owns, as the adoption policy allows.
+    fn adopt(&self, topic: &TopicDescription, take_ownership: bool) -> Plan {
+        let name = self.name;
+        let differences = self.desired.differences(topic);
+
+        match self.spec.adoption_policy {
+            AdoptionPolicy::Never => {
+                let message = format!(
+                    "topic {name} exists and no Topic owns it; adoptionPolicy Never leaves it alone"
+                );
+                refuse(Objection::ExistsUnmanaged, message)
             }
-            // The owner is an older object that another operator manages. If this operator managed
-            // it, the check of `claim.rival` above would have refused already.
-            Some(owner) => refuse(Objection::NameConflict, conflict(name, &owner, false)),
-        },
+            AdoptionPolicy::AdoptIfMatching if !differences.is_empty() => {
+                let message = format!(
+                    "topic {name} exists, no Topic owns it, and it does not match the spec ({}); \
+                     change the spec, or use adoptionPolicy Adopt",
+                    desired::listed(&differences)
+                );
+                refuse(Objection::ExistsUnmanaged, message)
+            }
+            AdoptionPolicy::AdoptIfMatching | AdoptionPolicy::Adopt => {
+                self.change(topic, Why::Adopted, take_ownership)
+            }
+        }
+    }
+
+    /// Plans the request that corrects the topic's settings and stores this object as its owner.
+    fn change(&self, topic: &TopicDescription, why: Why, take_ownership: bool) -> Plan {
+        // In all other cases, a new owner or generation must be stored even if no setting differs.
+        let differences = self.desired.differences(topic);
+        if differences.is_empty() && why == Why::Drifted {
+            return Plan::Nothing;
+        }
+
+        if let Some(message) = self.desired.shrinks(topic) {
+            return Plan::Wait {
+                obstacle: Obstacle::RejectedByBroker,
+                message,
+            };
+        }
+        if let Some(message) = too_few(&self.desired, Some(topic), self.observed) {
+            return Plan::Wait {
+                obstacle: Obstacle::InsufficientBrokers,
+                message,
+            };
+        }
+
+        let request = self
+            .desired
+            .alteration(&differences, self.claim.me.to_value());
+        Plan::Alter(Box::new(Change {
+            request,
+            take_ownership,
+            why,
+            differences,
+        }))
     }
 }
 
@@ -283,28 +360,27 @@ fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }
 
+/// Converts the spec, or returns why this cluster does not support it.
 fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
     // Ignore brokers that were removed, which stay in the list with their last known state.
-    let stores =
+    let stores_records =
         |broker: &&BrokerDescription| broker.holds > 0 || broker.state == BrokerStanding::Active;
-    let brokers: Vec<_> = observed.brokers.iter().filter(stores).collect();
-    let unlike = |sealed: bool| {
-        let brokers = brokers
-            .iter()
-            .filter(|broker| broker.sealed != Some(sealed));
-        brokers
-            .map(|broker| broker.broker_id.to_string())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
+    let brokers: Vec<_> = observed.brokers.iter().filter(stores_records).collect();
+
     match spec.encryption {
         Encryption::Inherit => {}
-        Encryption::Required if unlike(true).is_empty() => {}
         Encryption::Required => {
-            return Err(format!(
-                "encryption is Required, and brokers {} do not encrypt records at rest; give them a key ring",
-                unlike(true)
-            ));
+            let unencrypted: Vec<_> = brokers
+                .iter()
+                .filter(|broker| broker.sealed != Some(true))
+                .map(|broker| broker.broker_id.to_string())
+                .collect();
+            if !unencrypted.is_empty() {
+                return Err(format!(
+                    "encryption is Required, and brokers {} do not encrypt records at rest; give them a key ring",
+                    unencrypted.join(", ")
+                ));
+            }
         }
         Encryption::Disabled if brokers.iter().any(|broker| broker.sealed == Some(true)) => {
             return Err(
@@ -314,6 +390,7 @@ fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
         }
         Encryption::Disabled => {}
     }
+
     Desired::of(spec)
 }
 
@@ -325,81 +402,15 @@ fn too_few(
     observed: &Observed,
 ) -> Option<String> {
     let wanted = desired.replication_factor?;
-    let room = observed.room(topic.is_none());
-    if topic.is_some_and(|topic| topic.replication_factor >= wanted) || wanted <= room {
+    let available = observed.brokers_available(topic.is_none());
+    let has_enough = topic.is_some_and(|topic| topic.replication_factor >= wanted);
+    if has_enough || wanted <= available {
         return None;
     }
+
     Some(format!(
-        "replicationFactor {wanted} needs as many brokers, but only {room} can accept a replica; add brokers or lower it"
+        "replicationFactor {wanted} needs as many brokers, but only {available} can accept a replica; add brokers or lower it"
     ))
-}
-
-fn adopt(
-    policy: AdoptionPolicy,
-    name: &str,
-    take_ownership: bool,
-    desired: &Desired,
-    claim: &Claim,
-    topic: &TopicDescription,
-    observed: &Observed,
-) -> Plan {
-    let differences = desired.differences(topic);
-    match policy {
-        AdoptionPolicy::Never => refuse(
-            Objection::ExistsUnmanaged,
-            format!(
-                "topic {name} exists and no Topic owns it; adoptionPolicy Never leaves it alone"
-            ),
-        ),
-        AdoptionPolicy::AdoptIfMatching if !differences.is_empty() => refuse(
-            Objection::ExistsUnmanaged,
-            format!(
-                "topic {name} exists, no Topic owns it, and it does not match the spec ({}); change the spec, or use adoptionPolicy Adopt",
-                desired::listed(&differences)
-            ),
-        ),
-        AdoptionPolicy::AdoptIfMatching | AdoptionPolicy::Adopt => change(
-            desired,
-            claim,
-            topic,
-            observed,
-            Why::Adopted,
-            take_ownership,
-        ),
-    }
-}
-
-fn change(
-    desired: &Desired,
-    claim: &Claim,
-    topic: &TopicDescription,
-    observed: &Observed,
-    why: Why,
-    take_ownership: bool,
-) -> Plan {
-    let differences = desired.differences(topic);
-    if differences.is_empty() && why == Why::Drifted {
-        return Plan::Nothing;
-    }
-    if let Some(message) = desired.shrinks(topic) {
-        return Plan::Wait {
-            obstacle: Obstacle::RejectedByBroker,
-            message,
-        };
-    }
-    if let Some(message) = too_few(desired, Some(topic), observed) {
-        return Plan::Wait {
-            obstacle: Obstacle::InsufficientBrokers,
-            message,
-        };
-    }
-    let request = desired.alteration(&differences, claim.me.to_value());
-    Plan::Alter(Box::new(Change {
-        request,
-        take_ownership,
-        why,
-        differences,
-    }))
 }
 
 #[cfg(test)]

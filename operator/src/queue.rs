@@ -39,9 +39,9 @@ impl<K: Ord + Clone> Queue<K> {
             .due
             .iter()
             .filter(|(key, at)| **at <= now && !self.running.contains(*key));
-        let key = ready
-            .min_by_key(|(_, at)| **at)
-            .map(|(key, _)| key.clone())?;
+        let (key, _) = ready.min_by_key(|(_, at)| **at)?;
+        let key = key.clone();
+
         self.due.remove(&key);
         self.running.insert(key.clone());
         Some(key)

@@ -13,7 +13,7 @@ pub(crate) use kubernetes::apply_status;
 
 use crate::brokers::Brokers;
 use crate::config::Config;
-use crate::crd::{FINALIZER, GroupsStatus, Topic};
+use crate::crd::{FINALIZER, GroupsStatus, Topic, TopicStatus};
 use crate::metrics::{Metrics, OutcomeLabel, SourceLabel};
 use crate::owner::Owner;
 use crate::plan::{Claim, Objection, Observed, Plan, namespaces, plan};
@@ -137,29 +137,33 @@ impl Found {
     }
 }
 
+impl Context {
+    fn count_error(&self, source: &'static str) {
+        self.metrics
+            .errors
+            .get_or_create(&SourceLabel { source })
+            .inc();
+    }
+}
+
 /// Runs one pass over an object.
 ///
 /// # Cancel safety
 /// If the future is dropped, the current step may or may not have taken effect. The next pass
 /// continues from there.
 pub async fn reconcile(context: &Context, job: Job) -> Done {
-    let Job {
-        observed_at,
-        counters_at,
-        held_up_since,
-        ..
-    } = job;
-    let failed = Done {
-        topic: None,
-        again: Again::BackOff,
-        observed_at,
-        counters_at,
-        held_up_since,
-    };
     let Some(me) = Owner::of(&job.topic) else {
-        return failed;
+        return Done {
+            topic: None,
+            again: Again::BackOff,
+            observed_at: job.observed_at,
+            counters_at: job.counters_at,
+            held_up_since: job.held_up_since,
+        };
     };
-    let (topic, name) = ((*job.topic).clone(), job.topic.topic_name().to_owned());
+
+    let topic = (*job.topic).clone();
+    let name = job.topic.topic_name().to_owned();
     let mut pass = Pass {
         context,
         job,
@@ -170,38 +174,27 @@ pub async fn reconcile(context: &Context, job: Job) -> Done {
         held_up_since: None,
         wrote: false,
     };
-    let made = tokio::time::timeout(PASS_TIME_MAX, pass.run()).await;
-    let again = match made {
+
+    let result = tokio::time::timeout(PASS_TIME_MAX, pass.run()).await;
+    let again = match result {
         Ok(Ok(again)) => again,
+        // If the object was deleted or changed meanwhile, the watch will report that.
+        Ok(Err(error)) if is_deleted_or_changed(&error) => {
+            debug!(topic = %pass.me, %error, "object changed during reconciliation");
+            Again::BackOff
+        }
         Ok(Err(error)) => {
-            // If the object was deleted or changed meanwhile, the watch will report that.
-            let passing = matches!(&error, kube::Error::Api(status) if status.code == 404 || status.code == 409);
-            if passing {
-                debug!(topic = %pass.me, %error, "object changed during reconciliation");
-            } else {
-                warn!(topic = %pass.me, %error, "API server refused the request or did not respond");
-                context
-                    .metrics
-                    .errors
-                    .get_or_create(&SourceLabel {
-                        source: "api_server",
-                    })
-                    .inc();
-            }
+            warn!(topic = %pass.me, %error, "API server refused the request or did not respond");
+            context.count_error("api_server");
             Again::BackOff
         }
         Err(_) => {
             warn!(topic = %pass.me, "reconciliation timed out");
-            context
-                .metrics
-                .errors
-                .get_or_create(&SourceLabel {
-                    source: "api_server",
-                })
-                .inc();
+            context.count_error("api_server");
             Again::BackOff
         }
     };
+
     Done {
         topic: pass.wrote.then_some(pass.topic),
         again,
@@ -216,6 +209,7 @@ impl Pass<'_> {
         if self.job.tenancy.standing(&self.me.namespace) == Standing::Ignored {
             return self.ignore().await;
         }
+
         let found = if self.topic.metadata.deletion_timestamp.is_some() {
             match self.depart().await? {
                 Some(found) => found,
@@ -224,41 +218,40 @@ impl Pass<'_> {
         } else if let Some(found) = self.settle_name().await? {
             found
         } else {
-            self.arrive().await?
+            self.apply_spec().await?
         };
+
         let label = OutcomeLabel {
             outcome: outcome_label(&found.outcome),
         };
         self.context.metrics.reconciles.get_or_create(&label).inc();
-        self.tell(&found.outcome).await?;
+
+        self.update_status(&found.outcome).await?;
         Ok(found.again)
     }
 
     /// Observes the brokers, and keeps the observation for the status.
     async fn observe(&mut self) -> Result<Observed, Outcome> {
-        match self.context.brokers.observe(&self.name).await {
-            Ok(observed) => {
-                if let Some(message) = self.other_cluster(&observed) {
-                    self.observed = None;
-                    return Err(Outcome::Unreachable(message));
-                }
-                if observed.controller {
-                    self.job.observed_at = Some(Instant::now());
-                }
-                self.observed = Some(observed.clone());
-                Ok(observed)
-            }
+        let observed = match self.context.brokers.observe(&self.name).await {
+            Ok(observed) => observed,
             Err(error) => {
                 debug!(topic = %self.me, %error, "no broker responded");
                 self.observed = None;
-                self.context
-                    .metrics
-                    .errors
-                    .get_or_create(&SourceLabel { source: "brokers" })
-                    .inc();
-                Err(Outcome::Unreachable(self.unreachable()))
+                self.context.count_error("brokers");
+                return Err(Outcome::Unreachable(self.unreachable()));
             }
+        };
+        if let Some(message) = self.other_cluster(&observed) {
+            self.observed = None;
+            return Err(Outcome::Unreachable(message));
         }
+
+        // Without a controller, the response may be arbitrarily stale.
+        if observed.controller {
+            self.job.observed_at = Some(Instant::now());
+        }
+        self.observed = Some(observed.clone());
+        Ok(observed)
     }
 
     /// Returns an error message if the responding broker belongs to a different cluster than the
@@ -293,45 +286,50 @@ impl Pass<'_> {
         Ok(self.context.brokers.observe(&name).await?.topic)
     }
 
+    /// Collects what `plan` must know about other objects that may have a right to the topic.
     async fn claim(
         &self,
         observed: &Observed,
         companion: Option<TopicDescription>,
     ) -> Result<Claim, kube::Error> {
-        let owner = observed.owner().filter(|owner| owner.uid != self.me.uid);
-        let owner_is_gone = match owner {
+        // Only an owner in a watched namespace can be known to be gone.
+        let other_owner = observed.owner().filter(|owner| owner.uid != self.me.uid);
+        let owner_is_gone = match other_owner {
             Some(owner) if self.context.config.place.watched.contains(&owner.namespace) => {
                 !self.exists(&owner).await?
             }
             Some(_) | None => false,
         };
+
+        // With tenancy, ignore rivals in other namespaces. Otherwise any namespace could block a
+        // topic name by declaring it first.
+        let tenancy = &self.job.tenancy;
+        let foreign_rival = if tenancy.is_enabled() {
+            None
+        } else {
+            self.job.foreign_rival.clone()
+        };
+
         Ok(Claim {
             me: self.me.clone(),
             rival: self.job.rival.clone(),
-            // With tenancy, ignore rivals in other namespaces. Otherwise any namespace could block
-            // a topic name by declaring it first.
-            foreign_rival: self
-                .job
-                .foreign_rival
-                .clone()
-                .filter(|_| !self.job.tenancy.is_enabled()),
-            has_own_prefix: self
-                .job
-                .tenancy
-                .is_own_topic(&self.me.namespace, &self.name),
+            foreign_rival,
+            has_own_prefix: tenancy.is_own_topic(&self.me.namespace, &self.name),
             owner_is_gone,
             companion,
             may_adopt_unmanaged: self.context.config.adopters.contains(&self.me.namespace),
         })
     }
 
-    async fn arrive(&mut self) -> Result<Found, kube::Error> {
+    /// Makes the brokers match the spec of an object that is not being deleted.
+    async fn apply_spec(&mut self) -> Result<Found, kube::Error> {
         // Set the finalizer before contacting the brokers, because the object may be deleted while
         // they are unavailable. The object lacks the finalizer if it was released, or if its policy
         // was `Retain` until now.
         if departure::may_leave_a_topic(&self.topic) {
             self.set_finalizer(true).await?;
         }
+
         let observed = match self.observe().await {
             Ok(observed) => observed,
             Err(outcome) => return Ok(Found::new(outcome, Again::BackOff)),
@@ -339,50 +337,52 @@ impl Pass<'_> {
         let owns = observed
             .owner()
             .is_some_and(|owner| owner.uid == self.me.uid);
-        let Ok(companion) = (if owns {
+        let companion = if owns {
             Ok(None)
         } else {
             self.companion().await
-        }) else {
-            return Ok(Found::new(
-                Outcome::Unreachable(self.unreachable()),
-                Again::BackOff,
-            ));
         };
+        let Ok(companion) = companion else {
+            let outcome = Outcome::Unreachable(self.unreachable());
+            return Ok(Found::new(outcome, Again::BackOff));
+        };
+
         let claim = self.claim(&observed, companion).await?;
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
         debug!(topic = %self.me, ?plan, "planned");
-        let changes = matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
+
         // Without a controller, the observation may be stale, so the pass ends here unless it has a
         // change to send. A change is safe to send, because the brokers apply it only if a
         // controller is elected in time.
-        if !observed.controller && !changes {
+        let sends_change =
+            matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
+        if !observed.controller && !sends_change {
             return Ok(Found::new(no_controller(), Again::BackOff));
         }
+
         if owns || matches!(plan, Plan::Nothing | Plan::Create(_) | Plan::Alter(_)) {
             // Set the finalizer before creating the topic, so that the topic is not orphaned if the
             // object is deleted right afterwards. An object that owns its topic also gets the
             // finalizer while a change has to wait.
-            self.set_finalizer(departure::needs_finalizer(self.topic.spec.deletion_policy))
-                .await?;
+            let needs_finalizer = departure::needs_finalizer(self.topic.spec.deletion_policy);
+            self.set_finalizer(needs_finalizer).await?;
         }
-        match plan {
-            Plan::Nothing => Ok(Found::new(Outcome::Settled, Again::Resync)),
+
+        Ok(self.execute(plan, &claim).await)
+    }
+
+    /// Carries out a plan, unless the object is paused.
+    async fn execute(&mut self, plan: Plan, claim: &Claim) -> Found {
+        let outcome = match plan {
+            Plan::Nothing => Outcome::Settled,
             Plan::Refuse { objection, message } => {
-                self.tell_refusal(objection, &message).await;
-                Ok(Found::new(
-                    Outcome::Refused(objection, message),
-                    Again::Resync,
-                ))
+                self.report_refusal(objection, &message).await;
+                Outcome::Refused(objection, message)
             }
-            Plan::Wait { obstacle, message } => Ok(Found::new(
-                Outcome::Waiting(obstacle, message),
-                Again::Resync,
-            )),
-            Plan::Create(_) if self.topic.spec.paused => Ok(Found::new(
-                Outcome::Paused("paused; the topic would be created".to_owned()),
-                Again::Resync,
-            )),
+            Plan::Wait { obstacle, message } => Outcome::Waiting(obstacle, message),
+            Plan::Create(_) if self.topic.spec.paused => {
+                Outcome::Paused("paused; the topic would be created".to_owned())
+            }
             Plan::Alter(change) if self.topic.spec.paused => {
                 let differences = crate::plan::desired::listed(&change.differences);
                 let message = if differences.is_empty() {
@@ -390,73 +390,65 @@ impl Pass<'_> {
                 } else {
                     format!("paused; would be changed: {differences}")
                 };
-                Ok(Found::new(Outcome::Paused(message), Again::Resync))
+                Outcome::Paused(message)
             }
             Plan::Create(request) => {
-                let failed = self.create(&request).await;
-                self.requeue(&claim, failed).await
+                let failure = self.create(&request).await;
+                return self.verify_change(claim, failure).await;
             }
             Plan::Alter(change) => {
-                let failed = self.alter(&change).await;
-                self.requeue(&claim, failed).await
+                let failure = self.alter(&change).await;
+                return self.verify_change(claim, failure).await;
             }
-        }
+        };
+        Found::new(outcome, Again::Resync)
     }
 
-    /// Checks whether the brokers have applied the change that was just requested. `failed` is the
+    /// Checks whether the brokers have applied the change that was just requested. `failure` is the
     /// request's outcome if it failed.
-    async fn requeue(
-        &mut self,
-        claim: &Claim,
-        failed: Option<Found>,
-    ) -> Result<Found, kube::Error> {
+    async fn verify_change(&mut self, claim: &Claim, failure: Option<Found>) -> Found {
         let observed = match self.observe().await {
             Ok(observed) => observed,
-            Err(outcome) => return Ok(Found::new(outcome, Again::BackOff)),
+            Err(outcome) => return Found::new(outcome, Again::BackOff),
         };
         if !observed.controller {
-            return Ok(Found::new(no_controller(), Again::BackOff));
+            return Found::new(no_controller(), Again::BackOff);
         }
+
+        // The observation decides, because a request that failed may still have been applied.
         if plan(&self.topic.spec, &self.name, claim, &observed) == Plan::Nothing {
-            return Ok(Found::new(Outcome::Settled, Again::Resync));
+            return Found::new(Outcome::Settled, Again::Resync);
         }
-        match failed {
-            Some(found) => Ok(found),
-            None => {
-                let message = "the brokers accepted the change but do not report it yet".to_owned();
-                Ok(Found::new(Outcome::Pending(message), Again::Soon))
-            }
-        }
+        failure.unwrap_or_else(|| {
+            let message = "the brokers accepted the change but do not report it yet".to_owned();
+            Found::new(Outcome::Pending(message), Again::Soon)
+        })
     }
 
-    async fn tell_refusal(&self, objection: Objection, message: &str) {
+    /// Publishes an Event for a refusal, unless the status already shows it.
+    async fn report_refusal(&self, objection: Objection, message: &str) {
         let reason = status::objection(objection);
-        let told = self
-            .topic
-            .status
-            .iter()
-            .flat_map(|status| &status.conditions)
-            .any(|condition| {
+        let is_reported = self.topic.status.as_ref().is_some_and(|status| {
+            status.conditions.iter().any(|condition| {
                 condition.type_ == "Accepted"
                     && condition.reason == reason
                     && condition.message == message
-            });
-        if !told {
+            })
+        });
+
+        if !is_reported {
             self.warn(reason, message).await;
         }
     }
 
     /// Writes the status if it has changed.
-    async fn tell(&mut self, outcome: &Outcome) -> Result<(), kube::Error> {
+    async fn update_status(&mut self, outcome: &Outcome) -> Result<(), kube::Error> {
         let observed_ago = self.job.observed_at.map(|at| at.elapsed());
-        if status::still_holds(
-            &self.topic,
-            outcome,
-            observed_ago,
-            self.context.config.observation_age,
-        ) {
+        let age_max = self.context.config.observation_age;
+        if status::still_holds(&self.topic, outcome, observed_ago, age_max) {
             return Ok(());
         }
+
         let seen = Seen {
             topic: &self.topic,
             observed: self.observed.as_ref(),
@@ -465,47 +457,50 @@ impl Pass<'_> {
             now: jiff::Timestamp::now(),
         };
         let status = status::status(&seen);
-        let due = self
-            .job
-            .counters_at
-            .is_none_or(|at| at.elapsed() >= COUNTERS_INTERVAL);
-        // Renew at a random age of 50 to 100 percent of the limit, so that objects which were
-        // created together are not all written together.
-        let age = jittered(OBSERVATION_RENEWAL * 3 / 4, rand::random());
-        let write = match status::compare(self.topic.status.as_ref(), &status) {
-            status::Differs::None => false,
-            status::Differs::Observation => {
-                status::is_overdue(self.topic.status.as_ref(), seen.now, age)
-            }
-            status::Differs::Counters => due,
-            status::Differs::Facts => true,
-        };
-        if write {
-            let ready = status::condition(&status, "Ready")
-                .unwrap_or_default()
-                .to_owned();
-            let before = self
-                .topic
-                .status
-                .as_ref()
-                .and_then(|status| status::condition(status, "Ready"));
-            if before != Some(ready.as_str()) {
-                info!(topic = %self.me, ready, outcome = outcome_label(outcome), "topic readiness changed");
-            }
-            self.write_status(&status).await?;
-            self.job.counters_at = Some(Instant::now());
+        if !self.is_worth_writing(&status, seen.now) {
+            return Ok(());
         }
+
+        let before = self.topic.status.as_ref();
+        let was_ready = before.and_then(|before| status::condition(before, "Ready"));
+        let ready = status::condition(&status, "Ready").unwrap_or_default();
+        if was_ready != Some(ready) {
+            info!(topic = %self.me, ready, outcome = outcome_label(outcome), "topic readiness changed");
+        }
+
+        self.write_status(&status).await?;
+        self.job.counters_at = Some(Instant::now());
         Ok(())
     }
 
-    fn has_finalizer(&self) -> bool {
-        self.topic
-            .metadata
-            .finalizers
-            .iter()
-            .flatten()
-            .any(|finalizer| finalizer == FINALIZER)
+    /// Returns whether a status must be written now. Counters and the observation time change all
+    /// the time, so they are written only periodically.
+    fn is_worth_writing(&self, status: &TopicStatus, now: jiff::Timestamp) -> bool {
+        let before = self.topic.status.as_ref();
+        match status::compare(before, status) {
+            status::Differs::None => false,
+            status::Differs::Observation => {
+                // Renew at a random age of 50 to 100 percent of the limit, so that objects which
+                // were created together are not all written together.
+                let age = jittered(OBSERVATION_RENEWAL * 3 / 4, rand::random());
+                status::is_overdue(before, now, age)
+            }
+            status::Differs::Counters => {
+                let written_at = self.job.counters_at;
+                written_at.is_none_or(|at| at.elapsed() >= COUNTERS_INTERVAL)
+            }
+            status::Differs::Facts => true,
+        }
     }
+
+    fn has_finalizer(&self) -> bool {
+        let mut finalizers = self.topic.metadata.finalizers.iter().flatten();
+        finalizers.any(|finalizer| finalizer == FINALIZER)
+    }
+}
+
+fn is_deleted_or_changed(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 404 || status.code == 409)
 }
 
 fn no_controller() -> Outcome {

@@ -81,30 +81,30 @@ pub struct Seen<'a> {
 pub fn status(seen: &Seen<'_>) -> TopicStatus {
     let before = seen.topic.status.clone().unwrap_or_default();
     let generation = seen.topic.metadata.generation;
+
     let verdicts = conditions::judge(seen);
     let condition = |(type_, verdict): (&str, conditions::Verdict)| {
-        updated(
-            &before.conditions,
-            type_,
-            generation,
-            (verdict.status, verdict.reason, verdict.message),
-            seen.now,
-        )
+        let fields = (verdict.status, verdict.reason, verdict.message);
+        updated(&before.conditions, type_, generation, fields, seen.now)
     };
     let conditions = TYPES.into_iter().zip(verdicts).map(condition).collect();
-    let current = seen
-        .observed
-        .filter(|observed| observed.controller)
-        .map(|observed| &observed.topic);
+
+    // An observation counts only if the broker knew a controller.
+    let current = seen.observed.filter(|observed| observed.controller);
     let mut status = match (current, seen.outcome) {
         // The topic does not belong to this object, so the status does not describe it.
         (_, Outcome::Refused(Objection::NameConflict | Objection::ExistsUnmanaged, _)) => {
             TopicStatus::default()
         }
-        (Some(Some(topic)), _) => topic::described(topic),
+        (
+            Some(Observed {
+                topic: Some(topic), ..
+            }),
+            _,
+        ) => topic::described(topic),
         // Keep the ids of a lost topic. Otherwise its replacement would look like the object's
         // first topic.
-        (Some(None), _) => TopicStatus {
+        (Some(Observed { topic: None, .. }), _) => TopicStatus {
             topic_id: before.topic_id.clone(),
             cluster_id: before.cluster_id.clone(),
             ..TopicStatus::default()
@@ -112,19 +112,23 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
         // Keep the last observation. The conditions show that it is stale.
         (None, _) => before.clone(),
     };
+
+    // Groups are shown only if the status describes a topic.
     if status.partition_count.is_some() {
         status.groups = match seen.groups {
             Some(groups) => Some(groups.clone()).filter(|groups| groups.count > 0),
             None => before.groups,
         };
     }
+
     // If the status has a topic id, keep the id of the cluster that held that topic, even if a
     // different cluster responds now.
     let remembered = status.cluster_id.filter(|_| status.topic_id.is_some());
-    let answering = seen
+    let responding = seen
         .observed
         .and_then(|observed| observed.cluster_id.clone());
-    status.cluster_id = remembered.or(answering).or(before.cluster_id);
+    status.cluster_id = remembered.or(responding).or(before.cluster_id);
+
     status.topic_name = Some(seen.topic.topic_name().to_owned());
     status.observed_generation = generation;
     status.last_observed = if current.is_some() {
@@ -189,14 +193,15 @@ pub fn compare(before: Option<&TopicStatus>, now: &TopicStatus) -> Differs {
     if before == now {
         return Differs::None;
     }
-    if *before
-        == (TopicStatus {
-            last_observed: before.last_observed.clone(),
-            ..now.clone()
-        })
-    {
+
+    let at_old_time = TopicStatus {
+        last_observed: before.last_observed.clone(),
+        ..now.clone()
+    };
+    if *before == at_old_time {
         return Differs::Observation;
     }
+
     if without_counters(before) == without_counters(now) {
         Differs::Counters
     } else {
@@ -232,12 +237,13 @@ pub fn still_holds(
     // A missing controller counts as a missing observation. A normal election then causes no status
     // change, because it finishes long before the last observation becomes stale.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
-    let about = topic
-        .status
-        .as_ref()
-        .and_then(|status| status.observed_generation);
-    let present = about.is_some() && about == topic.metadata.generation;
-    nothing_seen && present && observed_ago.is_some_and(|ago| ago < age_max)
+
+    let status = topic.status.as_ref();
+    let generation = status.and_then(|status| status.observed_generation);
+    let is_current = generation.is_some() && generation == topic.metadata.generation;
+    let is_recent = observed_ago.is_some_and(|ago| ago < age_max);
+
+    nothing_seen && is_current && is_recent
 }
 
 /// Returns the status of a condition, if it is there.

@@ -124,6 +124,7 @@ impl Desired {
                 )
             })
         };
+
         let max_record_bytes = size("maxRecordBytes", spec.max_record_bytes.as_ref())?;
         let largest = u64::try_from(LARGE_RECORD_BYTES_MAX).unwrap_or(u64::MAX);
         if let Some(bytes) = max_record_bytes.filter(|bytes| *bytes > largest) {
@@ -131,13 +132,16 @@ impl Desired {
                 "maxRecordBytes {bytes} exceeds the brokers' limit of {largest}; lower it"
             ));
         }
-        if let (Some(fewest), None) = (spec.min_in_sync_replicas, spec.replication_factor)
-            && fewest > USUAL_REPLICATION_FACTOR
+
+        if spec.replication_factor.is_none()
+            && let Some(min_isr) = spec.min_in_sync_replicas
+            && min_isr > USUAL_REPLICATION_FACTOR
         {
             return Err(format!(
-                "minInSyncReplicas {fewest} needs an explicit replicationFactor: the default is at most {USUAL_REPLICATION_FACTOR}"
+                "minInSyncReplicas {min_isr} needs an explicit replicationFactor: the default is at most {USUAL_REPLICATION_FACTOR}"
             ));
         }
+
         Ok(Self {
             partitions: spec.partitions,
             replication_factor: spec.replication_factor,
@@ -185,18 +189,19 @@ impl Desired {
     /// Returns the topic's settings that differ from the spec.
     pub fn differences(&self, topic: &TopicDescription) -> Vec<Difference> {
         let mut found = Vec::new();
-        let mut compare = |field, is: Option<String>, declared: Option<String>| {
-            if is != declared {
+        let mut compare = |field, actual: Option<String>, declared: Option<String>| {
+            if actual != declared {
                 let shown = |value: Option<String>| value.unwrap_or_else(|| "none".to_owned());
                 found.push(Difference {
                     field,
-                    found: shown(is),
+                    found: shown(actual),
                     declared: shown(declared),
                 });
             }
         };
         let text = |number: Option<u64>| number.map(|number| number.to_string());
         let config = &topic.config;
+
         compare(
             "partitions",
             Some(topic.partition_count.to_string()),
@@ -213,6 +218,7 @@ impl Desired {
             Some(config.min_isr.to_string()),
             Some(self.min_isr(factor).to_string()),
         );
+
         compare(
             "retention.duration",
             text(config.retention_ms),
@@ -233,17 +239,18 @@ impl Desired {
             text(config.dedup_window_ms),
             text(self.dedup_window_ms),
         );
+
         let named = |how: Option<Compression>| how.map(|how| format!("{how:?}"));
         compare(
             "compression",
             named(config.compression),
             named(self.compression),
         );
-        let unclean = (
-            config.unclean_election.to_string(),
-            self.unclean_election.to_string(),
+        compare(
+            "uncleanElection",
+            Some(config.unclean_election.to_string()),
+            Some(self.unclean_election.to_string()),
         );
-        compare("uncleanElection", Some(unclean.0), Some(unclean.1));
         compare(
             "cleanupPolicy",
             Some(policy(config.compact)),
@@ -277,6 +284,7 @@ impl Desired {
                 .iter()
                 .any(|difference| difference.field == field)
         };
+
         let factor = self
             .replication_factor
             .filter(|_| differs("replicationFactor"));
@@ -288,6 +296,7 @@ impl Desired {
                 .find(|difference| difference.field == "minInSyncReplicas");
             found.and_then(|difference| difference.declared.parse().ok())
         });
+
         TopicSettings {
             partitions: differs("partitions").then_some(self.partitions),
             replication_factor: factor,

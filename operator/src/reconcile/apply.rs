@@ -12,12 +12,8 @@ use tracing::{info, warn};
 impl Pass<'_> {
     /// Creates the topic. Returns an outcome only if that failed.
     pub(super) async fn create(&mut self, request: &CreateTopicRequest) -> Option<Found> {
-        let created = match self
-            .context
-            .brokers
-            .create(request, &options(&self.topic.spec, &[]))
-            .await
-        {
+        let options = options(&self.topic.spec, &[]);
+        let created = match self.context.brokers.create(request, &options).await {
             Ok(created) => created,
             Err(error) => return Some(self.refused(&error)),
         };
@@ -25,30 +21,39 @@ impl Pass<'_> {
             // The topic was created concurrently. The next observation shows its owner.
             return None;
         }
+
         info!(topic = %self.me, id = %created.id, "topic created");
+        self.report_creation().await;
+        None
+    }
+
+    /// Publishes the Event for a topic that was created. It is a warning if the object had a topic
+    /// before, because that topic's records are gone.
+    async fn report_creation(&self) {
         let before = self.topic.status.as_ref();
         let old_cluster = before.and_then(|status| status.cluster_id.as_deref());
         let new_cluster = self
             .observed
             .as_ref()
             .and_then(|observed| observed.cluster_id.as_deref());
-        match before.and_then(|status| status.topic_id.as_deref()) {
-            None => {
-                self.note("Created", &format!("topic {} was created", self.name))
-                    .await
-            }
-            Some(id)
-                if old_cluster.is_some() && new_cluster.is_some() && old_cluster != new_cluster =>
-            {
+
+        let old_id = before.and_then(|status| status.topic_id.as_deref());
+        let Some(id) = old_id else {
+            let text = format!("topic {} was created", self.name);
+            self.note("Created", &text).await;
+            return;
+        };
+
+        match (old_cluster, new_cluster) {
+            (Some(old), Some(new)) if old != new => {
                 let text = format!(
-                    "topic {} was created in cluster {}; the records of the previous topic in cluster {} (id {id}) were not carried over",
-                    self.name,
-                    new_cluster.unwrap_or_default(),
-                    old_cluster.unwrap_or_default()
+                    "topic {} was created in cluster {new}; the records of the previous topic in \
+                     cluster {old} (id {id}) were not carried over",
+                    self.name
                 );
                 self.warn("ClusterReplaced", &text).await;
             }
-            Some(id) => {
+            _ => {
                 self.context.metrics.drifts.inc();
                 warn!(topic = %self.me, id, "topic had been deleted outside the operator");
                 let text = format!(
@@ -58,7 +63,6 @@ impl Pass<'_> {
                 self.warn("DriftCorrected", &text).await;
             }
         }
-        None
     }
 
     /// Changes the topic. Returns an outcome only if that failed.
@@ -75,50 +79,50 @@ impl Pass<'_> {
             Ok(altered) => altered,
             Err(error) => return Some(self.refused(&error)),
         };
+
         for warning in &altered.warnings {
             warn!(topic = %self.me, warning, "brokers warned about a change");
             self.warn("BrokerWarning", warning).await;
         }
+
+        self.report_change(change).await;
+        None
+    }
+
+    /// Logs a change that was applied, and publishes its Event.
+    async fn report_change(&self, change: &Change) {
         let differences = listed(&change.differences);
         info!(topic = %self.me, why = ?change.why, differences, "topic changed");
+
         match change.why {
             Why::Updated if change.differences.is_empty() => {}
             Why::Updated => {
-                self.note("Updated", &format!("changed: {differences}"))
-                    .await
+                let text = format!("changed: {differences}");
+                self.note("Updated", &text).await;
             }
             Why::Drifted => {
                 self.context.metrics.drifts.inc();
-                self.warn(
-                    "DriftCorrected",
-                    &format!(
-                        "the topic had been changed outside the operator; corrected: {differences}"
-                    ),
-                )
-                .await;
+                let text = format!(
+                    "the topic had been changed outside the operator; corrected: {differences}"
+                );
+                self.warn("DriftCorrected", &text).await;
             }
             Why::Adopted if change.differences.is_empty() => {
-                self.note(
-                    "Adopted",
-                    &format!("existing topic {} was adopted", self.name),
-                )
-                .await;
+                let text = format!("existing topic {} was adopted", self.name);
+                self.note("Adopted", &text).await;
             }
             Why::Adopted => {
-                self.note(
-                    "Adopted",
-                    &format!("existing topic was changed: {differences}"),
-                )
-                .await
+                let text = format!("existing topic was changed: {differences}");
+                self.note("Adopted", &text).await;
             }
             Why::TakenOver => {
                 self.warn("TakenOver", "the topic was taken over from a newer object")
                     .await;
             }
         }
-        None
     }
 
+    /// Converts a failed request to the outcome of the pass.
     fn refused(&self, error: &CallError) -> Found {
         info!(topic = %self.me, %error, "brokers did not apply a change");
         let Some(problem) = error.problem() else {

@@ -58,11 +58,13 @@ impl Pass<'_> {
         if self.has_finalizer() == wanted {
             return Ok(());
         }
+
         let mut finalizers = self.topic.metadata.finalizers.clone().unwrap_or_default();
         finalizers.retain(|finalizer| finalizer != FINALIZER);
         if wanted {
             finalizers.push(FINALIZER.to_owned());
         }
+
         // The resource version ensures that finalizers which others added meanwhile are not
         // overwritten.
         let patch = json!({"metadata": {
@@ -74,6 +76,7 @@ impl Pass<'_> {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };
+
         self.topic = self
             .api()
             .patch(&self.me.name, &params, &Patch::Merge(patch))
@@ -119,12 +122,8 @@ impl Pass<'_> {
     /// that has already happened.
     async fn publish(&self, type_: EventType, reason: &str, note: &str) {
         let event = event(type_, reason, note);
-        if let Err(error) = self
-            .context
-            .recorder
-            .publish(&event, &self.topic.object_ref(&()))
-            .await
-        {
+        let object = self.topic.object_ref(&());
+        if let Err(error) = self.context.recorder.publish(&event, &object).await {
             debug!(topic = %self.me, reason, %error, "event was not published");
         }
     }
@@ -163,6 +162,7 @@ where
         resource_version,
         ..
     } = object.clone();
+
     let patch = json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),
@@ -170,13 +170,10 @@ where
         "metadata": ObjectMeta { name, uid, resource_version, ..ObjectMeta::default() },
         "status": status,
     });
+
     let params = PatchParams::apply(MANAGER).force();
-    api.patch_status(
-        object.name.as_deref().unwrap_or_default(),
-        &params,
-        &Patch::Apply(patch),
-    )
-    .await
+    let name = object.name.as_deref().unwrap_or_default();
+    api.patch_status(name, &params, &Patch::Apply(patch)).await
 }
 
 /// Returns whether a request was refused because its namespace is being deleted.

@@ -17,17 +17,26 @@ use pubsub_core::access::source_topic;
 use pubsub_core::ids::TopicName;
 use tracing::warn;
 
-/// Returns two values: the names of existing topics that may already hold the object's records, in
-/// order of preference, and the name to use for a new topic.
-fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> (Vec<String>, String) {
+/// The names that an object's topic may have.
+struct Candidates {
+    /// The names of existing topics that may already hold the object's records, in order of
+    /// preference.
+    earlier: Vec<String>,
+    /// The name to use for a new topic.
+    new: String,
+}
+
+fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> Candidates {
     let new = prefixed(tenancy.prefix(namespace), topic.declared_name());
+
     let mut earlier = vec![
         topic.topic_name().to_owned(),
         topic.declared_name().to_owned(),
     ];
     earlier.dedup();
     earlier.retain(|name| *name != new && !tenancy.is_foreign_topic(namespace, name));
-    (earlier, new)
+
+    Candidates { earlier, new }
 }
 
 /// Returns why a tenant cannot have a new topic of this name.
@@ -40,6 +49,7 @@ fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
             "with the tenant's prefix, the name is not valid: {error}"
         ));
     }
+
     let source = source_topic(name);
     (!tenancy.is_own_topic(namespace, name)).then(|| {
         format!("{name} is reserved for the dead letters of topic {source}; use another topicName")
@@ -55,13 +65,18 @@ impl Pass<'_> {
                 Again::Resync,
             )))
         };
-        let (tenancy, namespace) = (self.job.tenancy.clone(), self.me.namespace.clone());
+
+        let tenancy = self.job.tenancy.clone();
+        let namespace = self.me.namespace.clone();
+
+        // Once the object has had a topic, its name is final.
         if !self.topic.had_topic() {
             if self.awaits_tenant().await? {
                 let message = tenancy::tenant_not_ready(&namespace);
                 return Ok(Some(Found::new(Outcome::Pending(message), Again::BackOff)));
             }
-            let (earlier, new) = candidates(&self.topic, &namespace, &tenancy);
+
+            let Candidates { earlier, new } = candidates(&self.topic, &namespace, &tenancy);
             let name = match self.first_of_namespace(earlier).await {
                 Ok(Some(name)) => name,
                 Ok(None) => match fault(&new, &namespace, &tenancy) {
@@ -74,12 +89,13 @@ impl Pass<'_> {
                 return self.rename(name).await.map(Some);
             }
         }
+
         if tenancy.is_foreign_topic(&namespace, &self.name) {
             let message = format!(
                 "topic {} has the prefix of another tenant; use another topicName",
                 self.name
             );
-            self.tell_refusal(Objection::NameConflict, &message).await;
+            self.report_refusal(Objection::NameConflict, &message).await;
             return refused(Objection::NameConflict, message);
         }
         Ok(None)
@@ -92,10 +108,9 @@ impl Pass<'_> {
         match tenancy.standing(namespace) {
             Standing::Pending => Ok(true),
             Standing::Plain if tenancy.is_enabled() && *namespace != tenancy.home => {
-                Ok(Api::<Tenant>::all(self.context.kube.clone())
-                    .get_metadata_opt(namespace)
-                    .await?
-                    .is_some())
+                let tenants = Api::<Tenant>::all(self.context.kube.clone());
+                let tenant = tenants.get_metadata_opt(namespace).await?;
+                Ok(tenant.is_some())
             }
             Standing::Plain | Standing::Tenant(_) | Standing::Ignored => Ok(false),
         }
@@ -106,22 +121,23 @@ impl Pass<'_> {
     async fn first_of_namespace(&self, names: Vec<String>) -> Result<Option<String>, Outcome> {
         for name in names {
             let source = Some(source_topic(&name)).filter(|source| *source != name);
-            for holder in [name.as_str()]
-                .into_iter()
-                .chain(source)
-                .filter(|name| TopicName::try_from(*name).is_ok())
-            {
+            for holder in [name.as_str()].into_iter().chain(source) {
+                if TopicName::try_from(holder).is_err() {
+                    continue;
+                }
+
                 let observed = self.context.brokers.observe(holder).await;
                 let observed = observed.map_err(|_| Outcome::Unreachable(self.unreachable()))?;
                 if !observed.controller {
                     return Err(super::no_controller());
                 }
+
+                // The first of the two topics that has an owner decides.
                 let Some(owner) = observed.topic.and_then(|topic| topic.config.owner) else {
                     continue;
                 };
-                if Assignment::read(&owner)
-                    .is_some_and(|assignment| assignment.namespace == self.me.namespace)
-                {
+                let assignment = Assignment::read(&owner);
+                if assignment.is_some_and(|assignment| assignment.namespace == self.me.namespace) {
                     return Ok(Some(name.clone()));
                 }
                 break;
@@ -161,6 +177,7 @@ impl Pass<'_> {
             .iter()
             .all(|condition| condition.type_ != "Accepted" || condition.reason == NOT_A_TENANT);
         let message = tenancy::not_a_tenant(&self.me.namespace);
+
         if self.has_finalizer() || !is_marked {
             let Ok(observed) = self.context.brokers.observe(&self.name).await else {
                 return Ok(Again::BackOff);
@@ -168,19 +185,20 @@ impl Pass<'_> {
             let owns = observed
                 .owner()
                 .is_some_and(|owner| owner.uid == self.me.uid);
-            if !owns && (before.cluster_id.is_none() || before.cluster_id != observed.cluster_id) {
+            let is_this_cluster =
+                before.cluster_id.is_some() && before.cluster_id == observed.cluster_id;
+            if !owns && !is_this_cluster {
                 return Ok(Again::Resync);
             }
+
             if owns {
                 warn!(topic = %self.me, name = self.name, "namespace is no longer a tenant; the topic is kept");
-                self.warn(
-                    NOT_A_TENANT,
-                    &format!("topic {} and its records are kept: {message}", self.name),
-                )
-                .await;
+                let text = format!("topic {} and its records are kept: {message}", self.name);
+                self.warn(NOT_A_TENANT, &text).await;
             }
             self.set_finalizer(false).await?;
         }
+
         let status = self.status_without_brokers(&Outcome::Refused(Objection::NotATenant, message));
         if status::compare(self.topic.status.as_ref(), &status) != Differs::None {
             self.topic =
@@ -205,7 +223,7 @@ mod tests {
                 topic_name: recorded.map(str::to_owned),
                 ..TopicStatus::default()
             });
-            let (earlier, new) = candidates(&topic, namespace, &tenancy());
+            let Candidates { earlier, new } = candidates(&topic, namespace, &tenancy());
             format!("{} > {new}", earlier.join(" "))
         };
         assert_eq!(names("orders", None, "n"), "orders > n.orders");

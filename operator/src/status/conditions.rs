@@ -32,12 +32,15 @@ fn verdict(status: &'static str, reason: &'static str, message: impl Into<String
 pub(super) fn judge(seen: &Seen<'_>) -> [Verdict; TYPES.len()] {
     let accepted = accepted(seen);
     let programmed = programmed(seen.outcome);
-    let described = described(seen);
-    let available = described.map_or_else(|verdict| verdict, available);
-    let replicated = match self::described(seen) {
+    let available = match described(seen) {
+        Ok(topic) => available(topic),
+        Err(verdict) => verdict,
+    };
+    let replicated = match described(seen) {
         Ok(topic) => replicated(topic),
         Err(verdict) => verdict,
     };
+
     let ready = ready(
         seen.outcome,
         [&accepted, &programmed, &available],
@@ -45,6 +48,7 @@ pub(super) fn judge(seen: &Seen<'_>) -> [Verdict; TYPES.len()] {
     );
     let stalled = stalled(seen.outcome);
     let reconciling = reconciling(seen.outcome, &ready, &stalled);
+
     [
         accepted,
         programmed,
@@ -78,6 +82,7 @@ fn accepted(seen: &Seen<'_>) -> Verdict {
         .observed
         .and_then(Observed::owner)
         .map(|owner| owner.uid);
+
     match seen.outcome {
         Outcome::Refused(why, message) => verdict(FALSE, objection(*why), message),
         // Only the brokers can determine whether this cluster supports the spec.
@@ -122,7 +127,8 @@ fn programmed(outcome: &Outcome) -> Verdict {
 /// conditions that describe the topic.
 fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
     let topic = seen.observed.and_then(|observed| observed.topic.as_ref());
-    let blind = seen.observed.is_some_and(|observed| !observed.controller);
+    let lacks_controller = seen.observed.is_some_and(|observed| !observed.controller);
+
     match (seen.outcome, topic) {
         (Outcome::Unreachable(message), _) => Err(verdict(UNKNOWN, "BrokersUnreachable", message)),
         (Outcome::NoController(message), _) => Err(verdict(UNKNOWN, NO_CONTROLLER, message)),
@@ -136,7 +142,7 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
             _,
         ) => Err(verdict(FALSE, objection(*why), message)),
         // Only a controller detects which brokers are down.
-        _ if blind => Err(verdict(
+        _ if lacks_controller => Err(verdict(
             UNKNOWN,
             NO_CONTROLLER,
             "the cluster has no controller right now",
@@ -161,79 +167,69 @@ fn numbers(ids: &[u32]) -> String {
 }
 
 fn available(topic: &TopicDescription) -> Verdict {
-    let of = |test: &dyn Fn(&PartitionDescription) -> bool| -> Vec<u32> {
-        topic
-            .partitions
-            .iter()
-            .filter(|partition| test(partition))
-            .map(|partition| partition.id)
-            .collect()
+    let partitions_where = |test: &dyn Fn(&PartitionDescription) -> bool| -> Vec<u32> {
+        let matching = topic.partitions.iter().filter(|partition| test(partition));
+        matching.map(|partition| partition.id).collect()
     };
-    let leaderless = of(&|partition| partition.leader.is_none());
+
+    let leaderless = partitions_where(&|partition| partition.leader.is_none());
     if topic.partitions.is_empty() || !leaderless.is_empty() {
         let message = format!("no broker leads partition {}", numbers(&leaderless));
         return verdict(FALSE, "NoLeader", message);
     }
-    let floor = |partition: &PartitionDescription| {
-        partition
-            .former_min_isr
-            .map_or(topic.config.min_isr, |former| {
-                former.min(topic.config.min_isr)
-            })
+
+    // A raised `min_isr` applies to a partition only once it has that many in-sync replicas.
+    let min_isr = |partition: &PartitionDescription| match partition.former_min_isr {
+        Some(former) => former.min(topic.config.min_isr),
+        None => topic.config.min_isr,
     };
-    let short = |partition: &PartitionDescription| {
-        in_sync(topic, partition).count() < usize::try_from(floor(partition)).unwrap_or(usize::MAX)
+    let is_below_min_isr = |partition: &PartitionDescription| {
+        let needed = usize::try_from(min_isr(partition)).unwrap_or(usize::MAX);
+        in_sync(topic, partition).count() < needed
     };
-    let below = of(&short);
+    let below = partitions_where(&is_below_min_isr);
     if below.is_empty() {
-        verdict(
-            TRUE,
-            "Available",
-            "every partition accepts writes and serves reads",
-        )
-    } else {
-        let needed = topic
-            .partitions
-            .iter()
-            .filter(|partition| short(partition))
-            .map(floor)
-            .max();
-        let message = format!(
-            "fewer than {} replicas are in sync, so writes are refused by partition {}",
-            needed.unwrap_or_default(),
-            numbers(&below)
-        );
-        verdict(FALSE, "BelowMinISR", message)
+        let message = "every partition accepts writes and serves reads";
+        return verdict(TRUE, "Available", message);
     }
+
+    let needed = topic
+        .partitions
+        .iter()
+        .filter(|partition| is_below_min_isr(partition))
+        .map(min_isr)
+        .max();
+    let message = format!(
+        "fewer than {} replicas are in sync, so writes are refused by partition {}",
+        needed.unwrap_or_default(),
+        numbers(&below)
+    );
+    verdict(FALSE, "BelowMinISR", message)
 }
 
 fn replicated(topic: &TopicDescription) -> Verdict {
-    let behind: Vec<u32> = topic
-        .partitions
-        .iter()
-        .flat_map(|partition| {
-            let here: Vec<_> = in_sync(topic, partition).collect();
-            partition
-                .replicas
-                .iter()
-                .filter(move |id| !here.contains(id))
-        })
-        .map(|id| id.0)
-        .collect();
+    let mut behind = Vec::new();
+    for partition in &topic.partitions {
+        let current: Vec<_> = in_sync(topic, partition).collect();
+        let lagging = partition.replicas.iter().filter(|id| !current.contains(id));
+        behind.extend(lagging.map(|id| id.0));
+    }
     let down: std::collections::BTreeSet<u32> = behind
         .iter()
         .copied()
         .filter(|id| !topic.alive_brokers.iter().any(|alive| alive.0 == *id))
         .collect();
+
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-    let few = topic
+    let lacks_replicas = topic
         .partitions
         .iter()
         .any(|partition| partition.replicas.len() < wanted);
-    let moving = topic
+    let is_moving = topic
         .partitions
         .iter()
         .any(|partition| !partition.adding.is_empty() || !partition.removing.is_empty());
+
     if !down.is_empty() {
         let down: Vec<u32> = down.into_iter().collect();
         verdict(
@@ -241,13 +237,13 @@ fn replicated(topic: &TopicDescription) -> Verdict {
             "ReplicaDown",
             format!("broker {} is not up", numbers(&down)),
         )
-    } else if few && !moving {
+    } else if lacks_replicas && !is_moving {
         verdict(
             FALSE,
             "InsufficientBrokers",
             format!("not every partition has {wanted} replicas"),
         )
-    } else if !behind.is_empty() || moving || few {
+    } else if !behind.is_empty() || is_moving || lacks_replicas {
         verdict(FALSE, "CatchingUp", "replicas are catching up")
     } else {
         verdict(
@@ -274,6 +270,7 @@ fn ready(outcome: &Outcome, conditions: [&Verdict; 3], observed: Option<&Observe
         | Outcome::Unreachable(_)
         | Outcome::Abandoned(_) => {}
     }
+
     let first = |status: &str| {
         conditions
             .into_iter()
@@ -282,6 +279,7 @@ fn ready(outcome: &Outcome, conditions: [&Verdict; 3], observed: Option<&Observe
     if let Some(failing) = first(FALSE).or_else(|| first(UNKNOWN)) {
         return failing.clone();
     }
+
     let topic = observed.and_then(|observed| observed.topic.as_ref());
     let (isr, replicas) = topic.and_then(worst).unwrap_or_default();
     let partitions = topic.map_or(0, |topic| topic.partition_count);

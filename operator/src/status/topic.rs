@@ -14,6 +14,7 @@ pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
         .map(|leader| leader.0)
         .collect();
     let leaders: Vec<String> = leaders.iter().map(u32::to_string).collect();
+
     TopicStatus {
         topic_id: Some(topic.id.to_string()),
         partition_count: u32::try_from(topic.partition_count).ok(),
