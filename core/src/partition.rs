@@ -75,7 +75,7 @@ const BACKOFF_MS_MAX: u64 = 500;
 /// The delay before an item that a follower could not accept is sent again.
 const RETRY_MS: u64 = 100;
 /// The interval at which a pending ISR change request is resent.
-const ASK_AGAIN_MS: u64 = 500;
+const ISR_RESEND_MS: u64 = 500;
 /// A member that has lagged for this long is removed from the ISR.
 const LAG_MS: u64 = 2_000;
 const LAG_CHECK_MS: u64 = 500;
@@ -273,7 +273,7 @@ pub struct Replicas {
     health: Assessment,
     expiry: expiry::Expiry,
     receipts: receipts::Table,
-    links: BTreeMap<BrokerId, link::Pushes>,
+    links: BTreeMap<BrokerId, link::Link>,
     keep_alive: keep_alive::KeepAlive,
     /// When this broker last appended published records, as their leader or as an in-sync follower.
     published_at: Option<Mono>,
@@ -299,7 +299,7 @@ pub struct Replicas {
     /// Links that must be checked for data to send in this step.
     busy: BTreeSet<BrokerId>,
     /// Replicas whose view must be published in this step.
-    seen: BTreeSet<TopicPartition>,
+    changed_views: BTreeSet<TopicPartition>,
     out: Out,
 }
 
@@ -360,7 +360,7 @@ impl Replicas {
             tail_bytes: 0,
             touched: BTreeSet::new(),
             busy: BTreeSet::new(),
-            seen: BTreeSet::new(),
+            changed_views: BTreeSet::new(),
             out: Out::default(),
         }
     }
@@ -373,7 +373,7 @@ impl Replicas {
         self.receipts.sweep(self.now);
 
         match input {
-            Input::Image(image) => self.obey(image),
+            Input::Image(image) => self.apply_image(image),
             Input::Append {
                 ticket,
                 partition,
@@ -405,15 +405,15 @@ impl Replicas {
                 self.gather(partition, append);
             }
             Input::Flush { now_ms } => self.flush(now_ms),
-            Input::Written { id } => self.written(id),
+            Input::Written { id } => self.handle_written(id),
             Input::Request { id, from, request } => self.receive(id, from, &request),
-            Input::Reply { from, reply } => self.replied(from, reply),
+            Input::Reply { from, reply } => self.handle_reply(from, reply),
             Input::Loaded {
                 to,
                 partition,
                 from,
                 batches,
-            } => self.loaded(to, partition, from, batches),
+            } => self.handle_loaded(to, partition, from, batches),
             Input::Trim {
                 partition,
                 leader_epoch,
@@ -429,7 +429,7 @@ impl Replicas {
             Input::Storage { healthy } => self.storage_healthy = healthy,
             Input::Reserve { available } => self.reserve_available = available,
             Input::Compare { from, message } => self.receive_compare(from, message),
-            Input::Health(health) => self.assessed(health),
+            Input::Health(health) => self.apply_health(health),
             Input::Tick => self.fire_timers(),
         }
 
@@ -491,7 +491,7 @@ impl Replicas {
                     self.busy.insert(id);
                 }
                 Timer::Lag => self.lag_due(at),
-                Timer::Ask(partition) => self.ask_due(at, partition),
+                Timer::IsrRequest(partition) => self.isr_request_due(at, partition),
                 Timer::Compare => self.comparisons_due(),
                 Timer::Persist => self.persist_due(at),
             }
@@ -520,10 +520,10 @@ impl Replicas {
 
         self.wake_deferred();
         while let Some(id) = self.busy.pop_first() {
-            self.pump(id);
+            self.send_pending(id);
         }
 
-        self.seal();
+        self.issue_write();
         self.arm_persist();
         self.take_actions()
     }
@@ -535,7 +535,7 @@ impl Replicas {
 
         // Publish the views before the acknowledgements, so that a client that knows of a record
         // can read it.
-        for partition in std::mem::take(&mut self.seen) {
+        for partition in std::mem::take(&mut self.changed_views) {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();
             }

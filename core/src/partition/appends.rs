@@ -216,13 +216,13 @@ impl Replicas {
 
         // Look for duplicates first. A retry succeeds although the log has grown past the offset
         // that it expects.
-        match log.judge(&append.batch, self.rules) {
+        match log.check(&append.batch, self.rules) {
             Verdict::New => {}
             Verdict::Duplicate(original) => return Decision::Duplicate(original),
             Verdict::Refused(error) => return Decision::Refuse(error),
         }
         if let Some(claim) = claim_of(&append.batch) {
-            match self.judge_claim(partition, claim) {
+            match self.check_claim(partition, claim) {
                 Verdict::New => {}
                 Verdict::Duplicate(original) => return Decision::Duplicate(original),
                 Verdict::Refused(error) => return Decision::Refuse(error),

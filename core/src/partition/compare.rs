@@ -200,12 +200,12 @@ impl Replicas {
         let replica = self
             .replicas
             .get(&partition)
-            .filter(|replica| !matches!(replica.part, Duty::Offline))?;
+            .filter(|replica| !matches!(replica.duty, Duty::Offline))?;
 
         // Adopt the new epoch first. Otherwise the previous leader could still commit a record that
         // the requesting replica has acknowledged and then lost.
         if epoch > replica.log.leader_epoch {
-            self.set_part(partition, Duty::Follower, Some(leader));
+            self.set_duty(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
         }
 
@@ -231,7 +231,7 @@ impl Replicas {
             };
 
             let leader_epoch = comparison.leader_epoch;
-            match self.judge_comparison(partition, &mut comparison, &image) {
+            match self.evaluate_comparison(partition, &mut comparison, &image) {
                 None => continue,
                 Some(Verdict::Lead) => {
                     self.learn_from_members(partition, &comparison);
@@ -264,7 +264,7 @@ impl Replicas {
     }
 
     /// Returns the verdict of a comparison, or `None` if its leader epoch has ended.
-    fn judge_comparison(
+    fn evaluate_comparison(
         &self,
         partition: TopicPartition,
         comparison: &mut Comparison,
@@ -274,7 +274,7 @@ impl Replicas {
         let replica = self.replicas.get(&partition)?;
         let is_current = entry.leader_epoch == comparison.leader_epoch
             && replica.log.leader_epoch == comparison.leader_epoch
-            && matches!(replica.part, Duty::Follower);
+            && matches!(replica.duty, Duty::Follower);
         if !is_current {
             return None;
         }

@@ -31,14 +31,17 @@ impl Leading {
 
     /// Returns whether a broker is in the maximal ISR.
     pub(super) fn may_lead_next(&self, id: BrokerId) -> bool {
-        let request = self.asked.as_ref();
+        let request = self.isr_request.as_ref();
         let is_joining = request.is_some_and(|request| request.adding.contains_key(&id));
         is_joining || self.isr.contains(&id)
     }
 
     /// Removes and returns the waiting queries for which leadership is confirmed.
     pub(super) fn confirmed(&mut self, me: BrokerId) -> Vec<Confirming> {
-        let adding = self.asked.iter().flat_map(|request| request.adding.keys());
+        let adding = self
+            .isr_request
+            .iter()
+            .flat_map(|request| request.adding.keys());
         let members = self
             .isr
             .iter()
@@ -78,7 +81,7 @@ impl Replicas {
                 ticket,
                 leads: true,
             }),
-            Some(_) => self.answer_once_proven(partition, ticket, None),
+            Some(_) => self.respond_once_confirmed(partition, ticket, None),
         }
     }
 
@@ -93,11 +96,11 @@ impl Replicas {
                 result: Err(error),
             });
         } else {
-            self.answer_once_proven(partition, ticket, Some(error));
+            self.respond_once_confirmed(partition, ticket, Some(error));
         }
     }
 
-    fn answer_once_proven(
+    fn respond_once_confirmed(
         &mut self,
         partition: TopicPartition,
         ticket: Ticket,
@@ -109,7 +112,7 @@ impl Replicas {
             refusal,
         };
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
-            self.out.rest.push(confirming.answer(false, None));
+            self.out.rest.push(confirming.response(false, None));
             return;
         };
 
@@ -119,14 +122,14 @@ impl Replicas {
     }
 
     /// Responds to the waiting queries for which leadership is confirmed.
-    pub(super) fn tell_confirmed(&mut self, partition: TopicPartition) {
+    pub(super) fn respond_to_confirmed(&mut self, partition: TopicPartition) {
         let me = self.config.me;
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
 
         let confirmed = leading.confirmed(me).into_iter();
-        let responses = confirmed.map(|query| query.answer(true, Some(me)));
+        let responses = confirmed.map(|query| query.response(true, Some(me)));
         self.out.rest.extend(responses);
     }
 }

@@ -32,6 +32,6 @@ impl Replicas {
         self.receipts.truncate(partition, 0);
         replica.log.leader_epoch = leader_epoch;
         self.writes.stage(partition, &mut replica.log).reset_to = Some(0);
-        self.seen.insert(partition);
+        self.changed_views.insert(partition);
     }
 }

@@ -49,7 +49,7 @@ impl Replicas {
             outcomes,
         };
         match awaited_write.filter(|write| !self.writes.is_synced(*write)) {
-            Some(write) => self.writes.answer_after(write, id, reply),
+            Some(write) => self.writes.respond_after(write, id, reply),
             None => self.out.rest.push(Action::Answer { id, reply }),
         }
     }
@@ -83,7 +83,7 @@ impl Replicas {
         let Some(replica) = self.replicas.get(&item.partition) else {
             return ReplicateOutcome::Unknown;
         };
-        if matches!(replica.part, Duty::Offline) || !is_contiguous(item) {
+        if matches!(replica.duty, Duty::Offline) || !is_contiguous(item) {
             return ReplicateOutcome::Unknown;
         }
 
@@ -108,7 +108,7 @@ impl Replicas {
         }
 
         if item.leader_epoch > known_epoch {
-            self.set_part(item.partition, Duty::Follower, Some(from));
+            self.set_duty(item.partition, Duty::Follower, Some(from));
             self.adopt(item.partition, item.leader_epoch);
         }
 
@@ -225,7 +225,7 @@ impl Replicas {
         // A write cuts the log before it appends. Batches that are already staged must therefore
         // go into a write of their own, or they would survive the cut.
         if cut != Cut::Nothing && self.writes.appends(partition) {
-            self.seal();
+            self.issue_write();
         }
         if cut == Cut::Nothing && new.is_empty() {
             return;
@@ -287,7 +287,7 @@ impl Replicas {
         if committed > log.high_watermark {
             log.high_watermark = committed;
             self.moved.insert(item.partition);
-            self.seen.insert(item.partition);
+            self.changed_views.insert(item.partition);
         }
 
         // The log start is never above the high watermark (T1).
@@ -296,7 +296,7 @@ impl Replicas {
             log.start = log_start;
             log.epochs.forget_below(log_start);
             self.writes.stage(item.partition, log);
-            self.seen.insert(item.partition);
+            self.changed_views.insert(item.partition);
         }
 
         self.note_verified(item.partition, verified_end);

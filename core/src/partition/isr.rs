@@ -1,7 +1,7 @@
 //! The leader's work at the end of a step: advances high watermarks, acknowledges publishes, and
 //! requests ISR changes.
 
-use super::leader::{Asked, Criteria, Lag, Leading};
+use super::leader::{Criteria, IsrRequest, Lag, Leading};
 use super::replica::Replica;
 use super::timers::Timer;
 use super::{Action, Replicas};
@@ -52,24 +52,24 @@ impl Replicas {
             .any(|progress| progress.next < log.synced_end);
         if has_advanced {
             self.moved.insert(partition);
-            self.seen.insert(partition);
+            self.changed_views.insert(partition);
         }
         if has_advanced || has_records_to_send {
             self.wake_followers(partition);
         }
 
-        self.tell_confirmed(partition);
+        self.respond_to_confirmed(partition);
 
         // Request ISR changes after the high watermark has advanced. Otherwise a follower could
         // join while it lacks records that can be committed without it, and would hold the high
         // watermark back.
-        self.ask(partition, false);
+        self.request_isr_change(partition, false);
         self.wake_awaited(partition);
         acknowledged
     }
 
-    /// Wakes the followers whose response is needed. Must run after `ask`, because a member that is
-    /// being added must confirm leadership too.
+    /// Wakes the followers whose response is needed. Must run after `request_isr_change`, because a
+    /// member that is being added must confirm leadership too.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
@@ -96,7 +96,7 @@ impl Replicas {
     }
 
     /// Adopts the health monitor's conclusions. Impaired brokers may have to leave ISRs.
-    pub(super) fn assessed(&mut self, health: Assessment) {
+    pub(super) fn apply_health(&mut self, health: Assessment) {
         if health.impaired != self.health.impaired {
             let led = self
                 .replicas
@@ -110,12 +110,12 @@ impl Replicas {
     /// Requests an ISR change from the controller if the rules call for one. If a request is
     /// already pending, it is replaced only when it is due to be resent, or when the controller
     /// would reject it.
-    fn ask(&mut self, partition: TopicPartition, is_resend_due: bool) {
+    fn request_isr_change(&mut self, partition: TopicPartition, is_resend_due: bool) {
         let Some(own_epoch) = self.registered else {
             return;
         };
         let me = self.config.me;
-        let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
+        let resend_at = self.now + self.ms(super::ISR_RESEND_MS);
         let shrinks_early = self.rules.without(Weakening::ShrinkBeforeCommit);
         let criteria = Criteria {
             steady: self.steady,
@@ -127,7 +127,7 @@ impl Replicas {
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
         };
-        if let Some(pending) = &leading.asked
+        if let Some(pending) = &leading.isr_request
             && !is_resend_due
             && !pending.is_unusable
         {
@@ -136,13 +136,13 @@ impl Replicas {
 
         // The controller may still accept an earlier request, so the members that it adds keep
         // counting for the high watermark.
-        let pending = leading.asked.take();
+        let pending = leading.isr_request.take();
         let mut adding = match &pending {
             Some(pending) => pending.adding.clone(),
             None => BTreeMap::new(),
         };
 
-        let wanted = leading.wanted(log, me, criteria, self.rules);
+        let wanted = leading.wanted_isr(log, me, criteria, self.rules);
         let wanted = wanted.and_then(|wanted| registered_isr(leading, me, own_epoch, &wanted));
         let isr = match (wanted, pending) {
             (Some(isr), _) => isr,
@@ -165,17 +165,17 @@ impl Replicas {
                 .retain(|member| isr.iter().any(|(id, _)| id == member));
         }
 
-        leading.asked = Some(Asked {
+        leading.isr_request = Some(IsrRequest {
             isr,
             adding,
             is_unusable: false,
-            again_at,
+            resend_at,
         });
-        self.timers.set(again_at, Timer::Ask(partition));
-        self.send_ask(partition);
+        self.timers.set(resend_at, Timer::IsrRequest(partition));
+        self.send_isr_request(partition);
     }
 
-    fn send_ask(&mut self, partition: TopicPartition) {
+    fn send_isr_request(&mut self, partition: TopicPartition) {
         let Some(replica) = self.replicas.get(&partition) else {
             return;
         };
@@ -185,7 +185,7 @@ impl Replicas {
         let Some(broker_epoch) = self.registered else {
             return;
         };
-        let Some(request) = &leading.asked else {
+        let Some(request) = &leading.isr_request else {
             return;
         };
 
@@ -200,11 +200,11 @@ impl Replicas {
     }
 
     /// Resends a pending ISR change request, which may have been lost.
-    pub(super) fn ask_due(&mut self, at: Mono, partition: TopicPartition) {
+    pub(super) fn isr_request_due(&mut self, at: Mono, partition: TopicPartition) {
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
-        let request = leading.and_then(|leading| leading.asked.as_ref());
-        if request.is_some_and(|request| request.again_at == at) {
-            self.ask(partition, true);
+        let request = leading.and_then(|leading| leading.isr_request.as_ref());
+        if request.is_some_and(|request| request.resend_at == at) {
+            self.request_isr_change(partition, true);
             self.touched.insert(partition);
         }
     }
@@ -252,7 +252,7 @@ impl Replicas {
             .map(|(partition, _)| *partition)
             .collect();
         for partition in partitions {
-            self.ask(partition, false);
+            self.request_isr_change(partition, false);
             self.touched.insert(partition);
         }
         self.arm_lag();

@@ -26,7 +26,7 @@ pub(super) struct Leading {
     /// The number of in-sync replicas that the image does not show as fenced.
     pub(super) alive: u32,
     pub(super) followers: BTreeMap<BrokerId, Progress>,
-    pub(super) asked: Option<Asked>,
+    pub(super) isr_request: Option<IsrRequest>,
     pub(super) tail: Tail,
     /// Publishes that wait for the high watermark, in log order.
     pub(super) waiting_all: VecDeque<Waiting>,
@@ -57,7 +57,7 @@ pub(super) struct Confirming {
 impl Confirming {
     /// Builds the response. If this broker no longer leads, a rejected publisher gets `NotLeader`,
     /// so that it retries at the current leader.
-    pub(super) fn answer(self, leads: bool, leader: Option<BrokerId>) -> Action {
+    pub(super) fn response(self, leads: bool, leader: Option<BrokerId>) -> Action {
         let Self {
             ticket, refusal, ..
         } = self;
@@ -77,7 +77,7 @@ impl Confirming {
 
 /// A pending ISR change request, whose outcome no image has shown yet.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct IsrRequest {
     /// All requested members, with their broker epochs at the time of the request.
     pub(super) isr: Vec<(BrokerId, BrokerEpoch)>,
     /// All brokers that a request at this `part_epoch` would add, including earlier requests that
@@ -86,7 +86,7 @@ pub(super) struct Asked {
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
     /// Whether the controller would reject the current request.
     pub(super) is_unusable: bool,
-    pub(super) again_at: Mono,
+    pub(super) resend_at: Mono,
 }
 
 /// The criteria for ISR membership.
@@ -147,7 +147,7 @@ pub(super) enum Load {
     #[default]
     No,
     /// A disk read from this offset is in progress.
-    Asked(Offset),
+    Reading(Offset),
     /// The batches have been read from disk.
     Ready(VecDeque<Batch>),
 }
@@ -272,7 +272,7 @@ impl Leading {
             compression: None,
             alive: 0,
             followers: BTreeMap::new(),
-            asked: None,
+            isr_request: None,
             tail: Tail::default(),
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
@@ -307,9 +307,9 @@ impl Leading {
             return log.high_watermark;
         }
 
-        let adding = match &self.asked {
-            Some(asked) if !rules.without(Weakening::PendingNotCounted) => {
-                Some(asked.adding.keys())
+        let adding = match &self.isr_request {
+            Some(request) if !rules.without(Weakening::PendingNotCounted) => {
+                Some(request.adding.keys())
             }
             Some(_) | None => None,
         };
@@ -426,7 +426,7 @@ impl Leading {
     ///
     /// At least `min_isr` members must remain (the ISR floor of KIP-966 in its simplest form). Dead
     /// members stay and block commits, rather than leaving records with too few replicas.
-    pub(super) fn wanted(
+    pub(super) fn wanted_isr(
         &self,
         log: &Log,
         me: BrokerId,
@@ -521,7 +521,7 @@ impl Leading {
         if entry.part_epoch != self.part_epoch {
             self.part_epoch = entry.part_epoch;
             self.isr.clone_from(&entry.isr);
-            self.asked = None;
+            self.isr_request = None;
         }
 
         let is_same_process = |id: BrokerId, epoch: BrokerEpoch| {
@@ -530,7 +530,7 @@ impl Leading {
         let is_alive =
             |id: BrokerId| registration(image, id).is_some_and(|found| !found.is_fenced());
 
-        if let Some(request) = &mut self.asked {
+        if let Some(request) = &mut self.isr_request {
             request
                 .adding
                 .retain(|id, epoch| is_same_process(*id, *epoch));

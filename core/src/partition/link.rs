@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The link to one broker.
 #[derive(Debug, Default)]
-pub(super) struct Pushes {
+pub(super) struct Link {
     /// The partitions that this broker leads and that have a replica on the other broker.
     pub(super) led: Turns,
     /// Partitions that may have something to send. Any code that gives a partition something to
@@ -90,7 +90,7 @@ enum Next {
     Load(Offset),
 }
 
-impl Pushes {
+impl Link {
     /// Returns whether batches of a partition are in flight and not yet acknowledged.
     pub(super) fn carries(&self, partition: TopicPartition) -> bool {
         self.outstanding
@@ -149,7 +149,7 @@ impl Replicas {
     /// Returns the follower brokers that have not responded to replication requests for several
     /// seconds. Smaller messages may still reach those brokers.
     pub fn unresponsive(&self) -> BTreeSet<BrokerId> {
-        let has_failed = |link: &Pushes| {
+        let has_failed = |link: &Link| {
             link.failing_since
                 .is_some_and(|at| self.steady >= at + self.lag_ms_max())
         };
@@ -234,7 +234,7 @@ impl Replicas {
     }
 
     /// Sends pending items to a broker, unless a request to it is already in flight.
-    pub(super) fn pump(&mut self, id: BrokerId) {
+    pub(super) fn send_pending(&mut self, id: BrokerId) {
         let Some(from_epoch) = self.registered else {
             return;
         };
@@ -269,7 +269,7 @@ impl Replicas {
     }
 
     /// Sends a request, and keeps what is needed to interpret its response.
-    fn send_request(&mut self, id: BrokerId, link: &mut Pushes, request: ReplicateRequest) {
+    fn send_request(&mut self, id: BrokerId, link: &mut Link, request: ReplicateRequest) {
         let items = &request.items;
         let with_batches = items.iter().filter(|item| !item.batches.is_empty());
 
@@ -286,7 +286,7 @@ impl Replicas {
     }
 
     /// Returns the bytes of these items that were read from disk for throttled partitions.
-    fn catch_up_bytes(&self, id: BrokerId, link: &Pushes, items: &[ReplicateItem]) -> usize {
+    fn catch_up_bytes(&self, id: BrokerId, link: &Link, items: &[ReplicateItem]) -> usize {
         let is_throttled = |item: &&ReplicateItem| {
             let replica = self.replicas.get(&item.partition);
             let leading = replica.and_then(Replica::leading);
@@ -318,7 +318,7 @@ impl Replicas {
     fn gather_items(
         &mut self,
         id: BrokerId,
-        link: &mut Pushes,
+        link: &mut Link,
         items_max: usize,
     ) -> Vec<ReplicateItem> {
         let mut items = Vec::new();
@@ -375,7 +375,7 @@ impl Replicas {
             // at the leader's log start.
             progress.next = progress.next.max(log.start);
         }
-        if progress.hold_until > self.now || matches!(progress.load, Load::Asked(_)) {
+        if progress.hold_until > self.now || matches!(progress.load, Load::Reading(_)) {
             return Next::Nothing;
         }
 
@@ -408,8 +408,8 @@ impl Replicas {
         let attach = |batch: &Batch| self.receipts.attach(self.now, partition, batch);
         let batches = match &progress.load {
             Load::Ready(loaded) => take_batches(loaded.iter().map(attach), limit),
-            Load::No | Load::Asked(_) if progress.next >= log.end => Vec::new(),
-            Load::No | Load::Asked(_) => match leading.tail.from(progress.next) {
+            Load::No | Load::Reading(_) if progress.next >= log.end => Vec::new(),
+            Load::No | Load::Reading(_) => match leading.tail.from(progress.next) {
                 Some(in_memory) => take_batches(in_memory.map(attach), limit),
                 // First send items without batches, to find the offset up to which the follower's
                 // log matches. Reading from disk is only worthwhile after that.
@@ -442,7 +442,7 @@ impl Replicas {
     }
 
     /// Handles the outcome of a replication request.
-    pub(super) fn replied(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
+    pub(super) fn handle_reply(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
         let checks_broker_epoch = !self.rules.without(Weakening::NoBrokerEpoch);
         let Some(link) = self.links.get_mut(&from) else {
             return;
@@ -575,7 +575,7 @@ impl Replicas {
                 }
 
                 // The high watermark may advance when the partition is settled.
-                self.seen.insert(partition);
+                self.changed_views.insert(partition);
                 self.touched.insert(partition);
                 self.wake(partition, id);
             }
@@ -602,7 +602,7 @@ impl Replicas {
                 // Step down, but do not adopt the newer epoch. The next image may make this broker
                 // the leader in that epoch, and a replica starts leading only in an epoch above
                 // those it has adopted.
-                self.set_part(partition, Duty::Follower, None);
+                self.set_duty(partition, Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
             ReplicateOutcome::Fenced { .. }
@@ -641,7 +641,7 @@ impl Replicas {
         progress.hold_until = hold_until;
         let load = std::mem::take(&mut progress.load);
         self.release_load(partition, id, &load);
-        self.seen.insert(partition);
+        self.changed_views.insert(partition);
 
         if hold_until > self.now {
             self.timers.set(hold_until, Timer::Retry(id, partition));

@@ -2,7 +2,7 @@
 //! a time.
 
 use super::leader::Load;
-use super::link::Pushes;
+use super::link::Link;
 use super::log::Log;
 use super::replica::Replica;
 use super::timers::Timer;
@@ -18,7 +18,7 @@ impl Replicas {
         &mut self,
         partition: TopicPartition,
         id: BrokerId,
-        link: &mut Pushes,
+        link: &mut Link,
         from: Offset,
         has_turn: bool,
     ) {
@@ -50,7 +50,7 @@ impl Replicas {
         if link.loads.is_empty() {
             link.throttle.begin(self.now);
         }
-        progress.load = Load::Asked(from);
+        progress.load = Load::Reading(from);
         link.loads.insert(partition, log.leader_epoch);
         self.out.rest.push(Action::Load {
             to: id,
@@ -73,7 +73,7 @@ impl Replicas {
     }
 
     /// Handles batches that were read from disk.
-    pub(super) fn loaded(
+    pub(super) fn handle_loaded(
         &mut self,
         id: BrokerId,
         partition: TopicPartition,
@@ -102,7 +102,7 @@ impl Replicas {
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         let requester = led.and_then(|(log, leading)| {
             let progress = leading.followers.get_mut(&id)?;
-            let is_awaited = log.leader_epoch == epoch && progress.load == Load::Asked(from);
+            let is_awaited = log.leader_epoch == epoch && progress.load == Load::Reading(from);
             is_awaited.then_some((log, progress))
         });
         let Some((log, progress)) = requester else {

@@ -242,7 +242,7 @@ impl Producers {
     /// in flight, and its second batch could otherwise overtake a first batch that was rejected. As
     /// an exception, an unknown Kafka producer may start with any number if it may have been
     /// evicted.
-    pub(super) fn judge(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
+    pub(super) fn check(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let start_sequence = || {
             if producer.is_kafka() && producer.first_sequence != 0 {
                 Verdict::Refused(AppendError::OutOfOrder { expected: 0 })
@@ -354,16 +354,16 @@ mod tests {
     fn the_next_sequence_is_appended_and_a_repeated_one_is_found() {
         let mut producers = Producers::default();
         assert_eq!(
-            producers.judge(producer(0, 40), 2, 0),
+            producers.check(producer(0, 40), 2, 0),
             Verdict::New,
             "an unknown producer begins anywhere"
         );
         producers.enter(&batch(producer(0, 40), 2, 100), 0, WriteId(0));
         producers.enter(&batch(producer(0, 42), 3, 107), 0, WriteId(0));
-        assert_eq!(producers.judge(producer(0, 45), 1, 0), Verdict::New);
-        assert_eq!(producers.judge(producer(0, 40), 2, 0), held(100));
+        assert_eq!(producers.check(producer(0, 45), 1, 0), Verdict::New);
+        assert_eq!(producers.check(producer(0, 40), 2, 0), held(100));
         assert_eq!(
-            producers.judge(producer(0, 43), 2, 0),
+            producers.check(producer(0, 43), 2, 0),
             held(108),
             "a part of a batch"
         );
@@ -379,17 +379,17 @@ mod tests {
         let last = (1 << 31) - 1;
         let mut producers = Producers::default();
         producers.enter(&batch(of_kafka(last - 1), 3, 100), 0, WriteId(0));
-        assert_eq!(producers.judge(of_kafka(1), 1, 0), Verdict::New);
-        assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
+        assert_eq!(producers.check(of_kafka(1), 1, 0), Verdict::New);
+        assert_eq!(producers.check(of_kafka(last - 1), 3, 0), held(100));
         assert_eq!(
-            producers.judge(of_kafka(2), 1, 0),
+            producers.check(of_kafka(2), 1, 0),
             Verdict::Refused(AppendError::OutOfOrder {
                 expected: 1 << 31 | 1
             })
         );
         producers.enter(&batch(of_kafka(1), 1, 103), 0, WriteId(0));
-        assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
-        assert_eq!(producers.judge(of_kafka(1), 1, 0), held(103));
+        assert_eq!(producers.check(of_kafka(last - 1), 3, 0), held(100));
+        assert_eq!(producers.check(of_kafka(1), 1, 0), held(103));
     }
 
     #[test]
@@ -401,10 +401,10 @@ mod tests {
         };
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 0 });
         let mut producers = Producers::default();
-        assert_eq!(producers.judge(of_kafka(0, 0, 1), 1, 0), refused);
-        assert_eq!(producers.judge(of_kafka(0, 0, 0), 1, 0), Verdict::New);
+        assert_eq!(producers.check(of_kafka(0, 0, 1), 1, 0), refused);
+        assert_eq!(producers.check(of_kafka(0, 0, 0), 1, 0), Verdict::New);
         assert_eq!(
-            producers.judge(of_kafka(0, 0, 1), 1, 50),
+            producers.check(of_kafka(0, 0, 1), 1, 50),
             Verdict::New,
             "records were deleted"
         );
@@ -413,16 +413,16 @@ mod tests {
             producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id, WriteId(0));
         }
         assert_eq!(
-            producers.judge(of_kafka(0, 0, 7), 1, 0),
+            producers.check(of_kafka(0, 0, 7), 1, 0),
             Verdict::New,
             "it was forgotten"
         );
         assert_eq!(
-            producers.judge(of_kafka(many, 1, 1), 1, 50),
+            producers.check(of_kafka(many, 1, 1), 1, 50),
             refused,
             "a new epoch"
         );
-        assert_eq!(producers.judge(of_kafka(many, 1, 0), 1, 50), Verdict::New);
+        assert_eq!(producers.check(of_kafka(many, 1, 0), 1, 50), Verdict::New);
     }
 
     #[test]
@@ -436,16 +436,16 @@ mod tests {
         producers.enter(&batch(of_kafka(5), 3, 100), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 8 });
         assert_eq!(
-            producers.judge(of_kafka(0), 5, 100),
+            producers.check(of_kafka(0), 5, 100),
             refused,
             "it was overtaken"
         );
         assert_eq!(
-            producers.judge(of_kafka(5), 2, 100),
+            producers.check(of_kafka(5), 2, 100),
             refused,
             "a part of a batch"
         );
-        assert_eq!(producers.judge(of_kafka(5), 3, 100), held(100));
+        assert_eq!(producers.check(of_kafka(5), 3, 100), held(100));
     }
 
     #[test]
@@ -453,30 +453,30 @@ mod tests {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(0, 0), 2, 0), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 2 });
-        assert_eq!(producers.judge(producer(0, 3), 1, 0), refused);
-        assert_eq!(producers.judge(producer(0, 1), 2, 0), refused);
+        assert_eq!(producers.check(producer(0, 3), 1, 0), refused);
+        assert_eq!(producers.check(producer(0, 1), 2, 0), refused);
     }
 
     #[test]
     fn a_higher_epoch_begins_anew_and_fences_the_lower_one() {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(3, 9), 1, 0), 0, WriteId(0));
-        assert_eq!(producers.judge(producer(4, 0), 1, 0), Verdict::New);
+        assert_eq!(producers.check(producer(4, 0), 1, 0), Verdict::New);
         producers.enter(&batch(producer(4, 0), 1, 1), 0, WriteId(0));
         let fenced = Verdict::Refused(AppendError::ProducerFenced { epoch: 4 });
-        assert_eq!(producers.judge(producer(3, 9), 1, 0), fenced);
-        assert_eq!(producers.judge(producer(3, 10), 1, 0), fenced);
-        assert_eq!(producers.judge(producer(4, 0), 1, 0), held(1));
+        assert_eq!(producers.check(producer(3, 9), 1, 0), fenced);
+        assert_eq!(producers.check(producer(3, 10), 1, 0), fenced);
+        assert_eq!(producers.check(producer(4, 0), 1, 0), held(1));
     }
 
     #[test]
     fn all_sequences_of_an_epoch_can_be_used() {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(0, u32::MAX - 1), 2, 0), 0, WriteId(0));
-        assert_eq!(producers.judge(producer(0, u32::MAX), 1, 0), held(1));
+        assert_eq!(producers.check(producer(0, u32::MAX), 1, 0), held(1));
         let refused = Verdict::Refused(AppendError::Duplicate);
         assert_eq!(
-            producers.judge(producer(0, 0), 1, 0),
+            producers.check(producer(0, 0), 1, 0),
             refused,
             "an epoch does not begin again"
         );
@@ -497,11 +497,11 @@ mod tests {
             );
         }
         producers.truncate(3);
-        assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
-        assert_eq!(producers.judge(producer(0, 2), 1, 0), held(2));
+        assert_eq!(producers.check(producer(0, 3), 1, 0), Verdict::New);
+        assert_eq!(producers.check(producer(0, 2), 1, 0), held(2));
         producers.truncate(0);
         assert_eq!(
-            producers.judge(producer(0, 77), 1, 0),
+            producers.check(producer(0, 77), 1, 0),
             Verdict::New,
             "nothing is left of it"
         );
@@ -524,9 +524,9 @@ mod tests {
             Some(&(ID, 14)),
             "five committed ones and the new one are kept"
         );
-        assert_eq!(producers.judge(producer(0, 14), 1, 0), held(14));
+        assert_eq!(producers.check(producer(0, 14), 1, 0), held(14));
         assert_eq!(
-            producers.judge(producer(0, 13), 1, 0),
+            producers.check(producer(0, 13), 1, 0),
             Verdict::Refused(AppendError::Duplicate)
         );
     }
@@ -562,7 +562,7 @@ mod tests {
             batches.iter().filter_map(ProducerBatch::of).collect(),
             Vec::new(),
         );
-        assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
-        assert_eq!(producers.judge(producer(0, 1), 1, 0), held(1));
+        assert_eq!(producers.check(producer(0, 3), 1, 0), Verdict::New);
+        assert_eq!(producers.check(producer(0, 1), 1, 0), held(1));
     }
 }

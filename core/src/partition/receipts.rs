@@ -297,7 +297,7 @@ impl Replicas {
 
     /// Decides on a piece of a publish with an idempotency key. The piece is rejected if the key
     /// was used for a different request, or for a request that was partitioned differently.
-    pub(super) fn judge_claim(&self, partition: TopicPartition, claim: &Receipt) -> Verdict {
+    pub(super) fn check_claim(&self, partition: TopicPartition, claim: &Receipt) -> Verdict {
         let mut same_piece = self
             .receipts
             .of_key(self.now, claim.key, claim.piece..=claim.piece);

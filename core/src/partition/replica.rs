@@ -11,7 +11,7 @@ use crate::rules::{Rules, Weakening};
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) log: Log,
-    pub(super) part: Duty,
+    pub(super) duty: Duty,
     /// Whether an invariant violation was already reported in this leader epoch.
     pub(super) alarmed: bool,
     pub(super) completeness: Completeness,
@@ -69,7 +69,7 @@ impl Replica {
     }
 
     pub(super) fn leading(&self) -> Option<&Leading> {
-        match &self.part {
+        match &self.duty {
             Duty::Leader(leading) => Some(leading),
             Duty::Follower | Duty::Offline => None,
         }
@@ -77,7 +77,7 @@ impl Replica {
 
     /// Returns the log together with the leader's state, if this replica is the leader.
     pub(super) fn led(&mut self) -> Option<(&mut Log, &mut Leading)> {
-        match &mut self.part {
+        match &mut self.duty {
             Duty::Leader(leading) => Some((&mut self.log, leading)),
             Duty::Follower | Duty::Offline => None,
         }
@@ -85,7 +85,7 @@ impl Replica {
 
     pub(super) fn view(&self, rules: Rules) -> ReplicaView {
         let log = &self.log;
-        let role = match &self.part {
+        let role = match &self.duty {
             Duty::Offline => Role::Offline,
             Duty::Follower => Role::Follower,
             Duty::Leader(_) => Role::Leader,

@@ -28,7 +28,7 @@ impl Replicas {
         log.start = to;
         log.epochs.forget_below(to);
         self.writes.stage(partition, log);
-        self.seen.insert(partition);
+        self.changed_views.insert(partition);
         self.wake_followers(partition);
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl Replicas {
     /// Applies a committed image, if it registers this process.
-    pub(super) fn obey(&mut self, image: Arc<Image>) {
+    pub(super) fn apply_image(&mut self, image: Arc<Image>) {
         // A broker never returns to an older image (M1).
         if let Some(known) = &self.image
             && known.at >= image.at
@@ -53,18 +53,18 @@ impl Replicas {
             let old_topic = before.as_ref().and_then(|before| before.topics.get(id));
             let is_unchanged = old_topic.is_some_and(|old| Arc::ptr_eq(old, topic) || old == topic);
             if !is_unchanged {
-                self.obey_topic(*id, topic, &image, completeness);
+                self.apply_topic(*id, topic, &image, completeness);
             }
         }
 
         self.forget_unknown_topics(before.as_deref(), &image);
         if before.is_none_or(|before| before.brokers != image.brokers) {
-            self.obey_brokers(&image);
+            self.apply_brokers(&image);
         }
         self.review_comparisons();
     }
 
-    fn obey_topic(
+    fn apply_topic(
         &mut self,
         topic: TopicId,
         entry: &TopicEntry,
@@ -77,13 +77,13 @@ impl Replicas {
                 partition: index,
             };
             let min_isr = partition_entry.floor(&entry.config);
-            self.obey_partition(partition, partition_entry, min_isr, image, if_new);
+            self.apply_partition(partition, partition_entry, min_isr, image, if_new);
         }
     }
 
     /// Gives this broker's replica the role that the image assigns to it. `if_new` applies to a
     /// replica that does not exist yet.
-    fn obey_partition(
+    fn apply_partition(
         &mut self,
         partition: TopicPartition,
         entry: &PartitionEntry,
@@ -114,7 +114,7 @@ impl Replicas {
         if is_elected && (is_newer_epoch || resumes) {
             // End any leadership of an older epoch first. A restarted replica then stays a follower
             // until it has compared logs (R7).
-            self.set_part(partition, Duty::Follower, Some(me));
+            self.set_duty(partition, Duty::Follower, Some(me));
             self.adopt(partition, entry.leader_epoch);
             if self.must_compare(partition, entry, image) {
                 self.begin_comparison(partition, entry.leader_epoch);
@@ -124,8 +124,8 @@ impl Replicas {
         } else if is_elected && leads && is_same_epoch {
             self.learn(partition, entry, min_isr, image);
         } else {
-            if leads || matches!(replica.part, Duty::Offline) {
-                self.set_part(partition, Duty::Follower, entry.leader);
+            if leads || matches!(replica.duty, Duty::Offline) {
+                self.set_duty(partition, Duty::Follower, entry.leader);
             }
             if is_newer_epoch {
                 self.adopt(partition, entry.leader_epoch);
@@ -149,7 +149,7 @@ impl Replicas {
         let log_end = replica.log.end;
 
         replica.completeness = Completeness::Complete;
-        replica.part = Duty::Leader(Box::new(Leading::new(&replica.log, entry, min_isr)));
+        replica.duty = Duty::Leader(Box::new(Leading::new(&replica.log, entry, min_isr)));
         self.note_verified(partition, log_end);
         self.learn(partition, entry, min_isr, image);
     }
@@ -204,11 +204,11 @@ impl Replicas {
 
         self.watch_members(partition);
         self.touched.insert(partition);
-        self.seen.insert(partition);
+        self.changed_views.insert(partition);
     }
 
     /// Updates all led partitions after brokers have changed their state or registration.
-    fn obey_brokers(&mut self, image: &Image) {
+    fn apply_brokers(&mut self, image: &Image) {
         let led: Vec<_> = self
             .replicas
             .iter()
@@ -278,15 +278,15 @@ impl Replicas {
 
     pub(super) fn go_offline(&mut self, partition: TopicPartition, leader: Option<BrokerId>) {
         if let Some(replica) = self.replicas.get(&partition)
-            && !matches!(replica.part, Duty::Offline)
+            && !matches!(replica.duty, Duty::Offline)
         {
-            self.set_part(partition, Duty::Offline, leader);
+            self.set_duty(partition, Duty::Offline, leader);
         }
     }
 
     /// Changes a replica's role. When a leader steps down, publishes that are already in the log
     /// get an unknown outcome. Publishes that are not yet in the log are definitely rejected.
-    pub(super) fn set_part(
+    pub(super) fn set_duty(
         &mut self,
         partition: TopicPartition,
         duty: Duty,
@@ -295,8 +295,8 @@ impl Replicas {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
-        let old_duty = std::mem::replace(&mut replica.part, duty);
-        self.seen.insert(partition);
+        let old_duty = std::mem::replace(&mut replica.duty, duty);
+        self.changed_views.insert(partition);
 
         let Duty::Leader(old) = old_duty else { return };
         self.tail_bytes -= old.tail.bytes();
@@ -309,7 +309,7 @@ impl Replicas {
             });
         }
         for query in old.confirming {
-            self.out.rest.push(query.answer(false, leader));
+            self.out.rest.push(query.response(false, leader));
         }
         if let Some(gathered) = self.gathered.remove(&partition) {
             for append in gathered.appends {
@@ -346,7 +346,7 @@ impl Replicas {
         if !replica.is_complete() {
             replica.completeness = Completeness::Unknown;
         }
-        self.seen.insert(partition);
+        self.changed_views.insert(partition);
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) enum Timer {
     /// Check whether lagging followers must leave the ISR.
     Lag,
     /// Resend a pending ISR change request.
-    Ask(TopicPartition),
+    IsrRequest(TopicPartition),
     /// Check the progress of the log comparisons that restarted replicas run before they lead.
     Compare,
     /// Persist the high watermarks that have moved.

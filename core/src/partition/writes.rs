@@ -62,7 +62,7 @@ impl Writes {
     }
 
     /// Holds a response until the write is synced.
-    pub(super) fn answer_after(&mut self, id: WriteId, request: RequestId, reply: ReplicateReply) {
+    pub(super) fn respond_after(&mut self, id: WriteId, request: RequestId, reply: ReplicateReply) {
         self.responses.entry(id).or_default().push((request, reply));
     }
 
@@ -94,7 +94,7 @@ pub(super) fn blank(partition: TopicPartition) -> ReplicaWrite {
 
 impl Replicas {
     /// Issues the staged changes as one write.
-    pub(super) fn seal(&mut self) {
+    pub(super) fn issue_write(&mut self) {
         if self.writes.staged.is_empty() {
             return;
         }
@@ -138,7 +138,7 @@ impl Replicas {
     }
 
     /// Handles the notification that a write and all earlier writes are synced.
-    pub(super) fn written(&mut self, id: WriteId) {
+    pub(super) fn handle_written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
 
         // A leader's own sync may advance its high watermark, so the partitions must be settled.
@@ -148,7 +148,7 @@ impl Replicas {
                     continue;
                 };
                 replica.log.written(write.id);
-                self.seen.insert(partition);
+                self.changed_views.insert(partition);
                 self.touched.insert(partition);
             }
         }

@@ -8,12 +8,12 @@ use crate::record::{Batch, Producer};
 use crate::rules::{Rules, Weakening};
 
 impl Log {
-    pub(in crate::partition) fn judge(&self, batch: &Batch, rules: Rules) -> Verdict {
+    pub(in crate::partition) fn check(&self, batch: &Batch, rules: Rules) -> Verdict {
         let is_open = |id| self.producers.transactions.open(id).is_some();
         match batch.transaction() {
-            Some((producer, Part::Records)) => self.judge_records(batch, producer, rules),
+            Some((producer, Part::Records)) => self.check_records(batch, producer, rules),
             Some((producer, Part::Commit | Part::Abort)) => {
-                self.judge_marker(batch, producer, rules)
+                self.check_marker(batch, producer, rules)
             }
             None => match batch.producer() {
                 Some(producer)
@@ -21,21 +21,21 @@ impl Log {
                 {
                     Verdict::Refused(NotInTransaction)
                 }
-                _ => self.judge_sequence(batch, rules),
+                _ => self.check_sequence(batch, rules),
             },
         }
     }
 
-    fn judge_sequence(&self, batch: &Batch, rules: Rules) -> Verdict {
+    fn check_sequence(&self, batch: &Batch, rules: Rules) -> Verdict {
         let producer = batch
             .producer()
             .filter(|_| !rules.without(Weakening::NoSequenceCheck));
         producer.map_or(Verdict::New, |producer| {
-            self.producers.judge(producer, batch.count(), self.start)
+            self.producers.check(producer, batch.count(), self.start)
         })
     }
 
-    fn judge_records(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
+    fn check_records(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
         let is_checked = !rules.without(Weakening::UnverifiedTransactions);
 
         // A marker with a higher epoch fences the producer's earlier epochs (X3).
@@ -62,13 +62,13 @@ impl Log {
             None => batch.verified_for().is_some_and(has_not_ended),
         };
 
-        match self.judge_sequence(batch, rules) {
+        match self.check_sequence(batch, rules) {
             Verdict::New if is_checked && !belongs => Verdict::Refused(NotInTransaction),
             verdict => verdict,
         }
     }
 
-    fn judge_marker(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
+    fn check_marker(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
         let open = self.producers.transactions.open(producer.id);
         let open = open.map(|open| open.producer);
 
