@@ -63,6 +63,7 @@ impl Taken {
             .0
             .lock()
             .expect("no code panics while it holds the set");
+
         let alive = brokers
             .iter()
             .filter(|broker| broker.state != BrokerStanding::Fenced);
@@ -70,7 +71,9 @@ impl Taken {
             .map(|broker| broker.api_base.as_str())
             .filter(|broker| !taken.contains(*broker))
             .collect();
-        let broker = (*free.get(turn.checked_rem(free.len())?)?).to_owned();
+
+        let index = turn.checked_rem(free.len())?;
+        let broker = free[index].to_owned();
         taken.insert(broker.clone());
         Some(TakenBroker {
             broker,
@@ -116,21 +119,20 @@ async fn follow(
 ) {
     let mut backoff = Backoff::start(RETRY);
     let mut turn = lane;
+
     while !to.is_closed() {
-        let brokers = client
-            .admin()
-            .brokers()
-            .await
-            .map(|list| list.brokers)
-            .unwrap_or_default();
-        let place = taken.take(&brokers, turn);
-        let stream = place
+        let listed = client.admin().brokers().await;
+        let brokers = listed.map(|list| list.brokers).unwrap_or_default();
+
+        let reservation = taken.take(&brokers, turn);
+        let broker_client = reservation
             .as_ref()
-            .and_then(|place| client.only(&place.broker).ok());
-        if let Some(stream) = stream.map(|only| only.admin().follow_events(None)) {
-            hear(stream, &metrics, &to, &mut backoff).await;
+            .and_then(|reserved| client.only(&reserved.broker).ok());
+        if let Some(stream) = broker_client.map(|only| only.admin().follow_events(None)) {
+            forward_events(stream, &metrics, &to, &mut backoff).await;
         }
-        drop(place);
+        drop(reservation);
+
         turn += 1;
         // The deadline is infinite, so there is always another attempt.
         backoff.wait(Duration::ZERO).await;
@@ -138,36 +140,38 @@ async fn follow(
 }
 
 /// Forwards one broker's events until its stream ends or the receiver is dropped.
-async fn hear(
+async fn forward_events(
     mut stream: EventStream,
     metrics: &Metrics,
     to: &mpsc::Sender<Heard>,
     backoff: &mut Backoff,
 ) {
-    let mut missed = true;
+    let mut is_connected = false;
     loop {
         match stream.next().await {
             Ok(observed) => {
                 debug!(?observed, "event heard");
-                // Events that occurred before this stream connected were missed, so any topic may
-                // have changed.
-                let said = if missed {
-                    Heard::Anything
-                } else {
+
+                let event = if is_connected {
                     heard(observed)
-                };
-                if std::mem::take(&mut missed) {
+                } else {
+                    is_connected = true;
                     metrics.feeds_heard.inc();
                     info!("event feed connected");
-                }
+
+                    // Events that occurred before this stream connected were missed, so any topic
+                    // may have changed.
+                    Heard::Anything
+                };
+
                 backoff.reset();
-                if to.send(said).await.is_err() {
+                if to.send(event).await.is_err() {
                     return;
                 }
             }
             Err(error) => {
                 debug!(%error, "event feed is unavailable");
-                if !missed {
+                if is_connected {
                     metrics.feeds_heard.dec();
                 }
                 return;

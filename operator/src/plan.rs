@@ -309,7 +309,7 @@ impl Planner<'_> {
 
     /// Plans the request that corrects the topic's settings and stores this object as its owner.
     fn change(&self, topic: &TopicDescription, why: Why, take_ownership: bool) -> Plan {
-        // In all other cases, a new owner or generation must be stored even if no setting differs.
+        // A new owner or generation must be stored even if no setting differs. Drift has neither.
         let differences = self.desired.differences(topic);
         if differences.is_empty() && why == Why::Drifted {
             return Plan::Nothing;

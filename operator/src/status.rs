@@ -89,22 +89,19 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
     };
     let conditions = TYPES.into_iter().zip(verdicts).map(condition).collect();
 
-    // An observation counts only if the broker knew a controller.
-    let current = seen.observed.filter(|observed| observed.controller);
+    // An observation counts only if the broker knew a controller. `current` is `None` without such
+    // an observation, and `Some(None)` if the topic does not exist.
+    let observed = seen.observed.filter(|observed| observed.controller);
+    let current = observed.map(|observed| &observed.topic);
     let mut status = match (current, seen.outcome) {
         // The topic does not belong to this object, so the status does not describe it.
         (_, Outcome::Refused(Objection::NameConflict | Objection::ExistsUnmanaged, _)) => {
             TopicStatus::default()
         }
-        (
-            Some(Observed {
-                topic: Some(topic), ..
-            }),
-            _,
-        ) => topic::described(topic),
+        (Some(Some(topic)), _) => topic::described(topic),
         // Keep the ids of a lost topic. Otherwise its replacement would look like the object's
         // first topic.
-        (Some(Observed { topic: None, .. }), _) => TopicStatus {
+        (Some(None), _) => TopicStatus {
             topic_id: before.topic_id.clone(),
             cluster_id: before.cluster_id.clone(),
             ..TopicStatus::default()

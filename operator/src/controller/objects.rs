@@ -68,11 +68,12 @@ fn version(topic: &Topic) -> Option<u64> {
 /// Returns whether a change to an object requires a pass. Changes to the status and finalizers do
 /// not, because passes write those fields themselves. If another client changes them, the next
 /// resync corrects them.
-fn concerns_a_pass(old: &Topic, new: &Topic) -> bool {
-    let (was, is) = (&old.metadata, &new.metadata);
-    was.uid != is.uid
-        || was.generation != is.generation
-        || was.deletion_timestamp != is.deletion_timestamp
+fn needs_pass(old: &Topic, new: &Topic) -> bool {
+    let old = &old.metadata;
+    let new = &new.metadata;
+    old.uid != new.uid
+        || old.generation != new.generation
+        || old.deletion_timestamp != new.deletion_timestamp
 }
 
 impl Objects {
@@ -81,27 +82,34 @@ impl Objects {
     pub fn put(&mut self, topic: Topic, now: Instant) -> bool {
         let key = Key::of(&topic);
         if let Some(entry) = self.entries.get_mut(&key) {
-            let (known, given) = (version(&entry.topic), version(&topic));
-            let same_object = entry.topic.metadata.uid == topic.metadata.uid;
-            if same_object && known.is_some() && given.is_some() && given <= known {
+            // The watch may deliver an older version than the one that a pass has just written.
+            let is_same_object = entry.topic.metadata.uid == topic.metadata.uid;
+            if is_same_object
+                && let Some(known) = version(&entry.topic)
+                && let Some(given) = version(&topic)
+                && given <= known
+            {
                 return false;
             }
+
             // If the topic's name changed, the object is indexed again below.
-            if same_object && entry.topic.topic_name() == topic.topic_name() {
-                let concerns = concerns_a_pass(&entry.topic, &topic);
+            if is_same_object && entry.topic.topic_name() == topic.topic_name() {
+                let needs_pass = needs_pass(&entry.topic, &topic);
                 if entry.topic.metadata.generation != topic.metadata.generation {
                     entry.generation_since = now;
                     entry.was_ready = false;
                 }
                 entry.topic = Arc::new(topic);
-                return concerns;
+                return needs_pass;
             }
             self.remove(&key);
         }
+
         self.by_topic
             .entry(topic.topic_name().to_owned())
             .or_default()
             .insert(key.clone());
+
         let topic = Arc::new(topic);
         let entry = Entry {
             topic,
@@ -119,16 +127,16 @@ impl Objects {
     pub fn remove(&mut self, key: &Key) -> Option<(Arc<Topic>, Vec<Key>)> {
         let topic = self.entries.remove(key)?.topic;
         let name = topic.topic_name().to_owned();
-        let others = self.by_topic.get_mut(&name);
-        let others: Vec<Key> = others
-            .map(|keys| {
-                keys.remove(key);
-                keys.iter().cloned().collect()
-            })
-            .unwrap_or_default();
+
+        let mut others = Vec::new();
+        if let Some(keys) = self.by_topic.get_mut(&name) {
+            keys.remove(key);
+            others.extend(keys.iter().cloned());
+        }
         if others.is_empty() {
             self.by_topic.remove(&name);
         }
+
         Some((topic, others))
     }
 
@@ -169,19 +177,23 @@ impl Objects {
     /// allowed to inherit this object's records.
     pub fn heir(&self, key: &Key, tenancy: &Tenancy) -> Option<Owner> {
         let owner = &self.entries.get(key)?.topic;
-        let (name, assignment) = (owner.topic_name(), Owner::of(owner)?.assignment());
+        let name = owner.topic_name();
+        let assignment = Owner::of(owner)?.assignment();
+
         let stays = |topic: &Topic| topic.metadata.deletion_timestamp.is_none();
         let may_have = |namespace: &str| {
             assignment.allows(namespace)
                 && tenancy.standing(namespace) != Standing::Ignored
                 && !tenancy.is_foreign_topic(namespace, name)
         };
+
         let named = self.oldest_other(key, |topic| {
             stays(topic) && may_have(&Key::of(topic).namespace)
         });
         if named.is_some() || stays(owner) {
             return named;
         }
+
         // Also search the objects that have not had a pass yet. They are not indexed under their
         // topic's full name, which includes the tenant's prefix.
         let prefix = tenancy.prefix(&key.namespace);
@@ -192,20 +204,20 @@ impl Objects {
         let mut unnamed = neighbors
             .map(|(_, entry)| &entry.topic)
             .filter(|topic| stays(topic) && !topic.had_topic());
-        Owner::of(unnamed.find(|topic| prefixed(prefix, topic.declared_name()) == name)?)
+        let heir = unnamed.find(|topic| prefixed(prefix, topic.declared_name()) == name)?;
+        Owner::of(heir)
     }
 
     fn oldest_other(&self, key: &Key, counts: impl Fn(&Topic) -> bool) -> Option<Owner> {
         let name = self.entries.get(key)?.topic.topic_name();
-        let others = self
-            .by_topic
-            .get(name)?
-            .iter()
-            .filter(|other| *other != key);
+
+        let declaring = self.by_topic.get(name)?;
+        let others = declaring.iter().filter(|other| *other != key);
         let topics = others.filter_map(|other| Some(&self.entries.get(other)?.topic));
         let owners = topics
             .filter(|topic| counts(topic))
             .filter_map(|topic| Owner::of(topic));
+
         owners.reduce(|oldest, owner| {
             if owner.goes_before(&oldest, None) {
                 owner

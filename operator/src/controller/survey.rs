@@ -37,10 +37,12 @@ pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender
             .inspect_err(|error| debug!(%error, "groups could not be surveyed"))
             .ok();
         let groups = renewed(groups, &mut unanswered);
+
         let owners = brokers.owners().await;
         let owners = owners
             .inspect_err(|error| debug!(%error, "topics could not be surveyed"))
             .ok();
+
         if to.send(Survey { groups, owners }).await.is_err() {
             return;
         }
@@ -79,6 +81,7 @@ pub(super) fn unmanaged<'a>(
             !watched.contains(&key.namespace) || objects.has_uid(&key, &owner.uid)
         }
     };
+
     owners
         .iter()
         .filter(|(_, stored)| !owned(stored))

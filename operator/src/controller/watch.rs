@@ -68,7 +68,8 @@ struct Scope {
     /// Whether the last listing was refused, because the namespace or the permission to list it no
     /// longer exists.
     refused: bool,
-    told: Option<String>,
+    /// The last failure that was logged, so that its repetitions are not.
+    logged_failure: Option<String>,
 }
 
 impl Scope {
@@ -78,7 +79,7 @@ impl Scope {
             listing: BTreeSet::new(),
             listed: false,
             refused: false,
-            told: None,
+            logged_failure: None,
         }
     }
 }
@@ -95,6 +96,7 @@ impl<K: Kind> Watch<K> {
             Watched::All => vec![None],
             Watched::Namespaces(names) => names.iter().cloned().map(Some).collect(),
         };
+
         let stream = |(scope, namespace): (usize, &Option<String>)| {
             let api: Api<DeserializeGuard<K>> = match namespace {
                 Some(namespace) => Api::namespaced(client.clone(), namespace),
@@ -105,6 +107,7 @@ impl<K: Kind> Watch<K> {
                 .map(move |event| (scope, event))
                 .boxed()
         };
+
         let events = select_all(namespaces.iter().enumerate().map(stream));
         Self {
             events,
@@ -120,11 +123,12 @@ impl<K: Kind> Watch<K> {
     /// Returns whether the initial listing is complete. A deleted namespace must not block the
     /// others, but at least one must have been listed.
     fn complete(&self) -> bool {
-        self.scopes.iter().any(|scope| scope.listed)
-            && self
-                .scopes
-                .iter()
-                .all(|scope| scope.listed || scope.refused)
+        let is_any_listed = self.scopes.iter().any(|scope| scope.listed);
+        let is_any_pending = self
+            .scopes
+            .iter()
+            .any(|scope| !scope.listed && !scope.refused);
+        is_any_listed && !is_any_pending
     }
 
     /// Waits for the next event. The stream never ends, because a failed watch is restarted.
@@ -138,13 +142,13 @@ impl<K: Kind> Watch<K> {
                 // further events to return.
                 return std::future::pending().await;
             };
-            if let Some(seen) = self.understand(scope, event) {
+            if let Some(seen) = self.handle_event(scope, event) {
                 return seen;
             }
         }
     }
 
-    fn understand(
+    fn handle_event(
         &mut self,
         index: usize,
         event: Result<Event<DeserializeGuard<K>>, watcher::Error>,
@@ -160,8 +164,10 @@ impl<K: Kind> Watch<K> {
                 Some(Seen::Object(Box::new(object)))
             }
             Ok(Event::InitDone) => {
-                (scope.listed, scope.refused) = (true, false);
-                scope.told = None;
+                scope.listed = true;
+                scope.refused = false;
+                scope.logged_failure = None;
+
                 let keys = std::mem::take(&mut scope.listing);
                 let namespace = scope.namespace.clone();
                 Some(Seen::Listed {
@@ -178,7 +184,7 @@ impl<K: Kind> Watch<K> {
                 Err(invalid) => key(&invalid.metadata),
             })),
             Err(failure) => {
-                tell::<K>(scope, &failure);
+                log_failure::<K>(scope, &failure);
                 scope.refused = is_refusal(&failure);
                 scope.refused.then(|| Seen::Refused {
                     complete: self.complete(),
@@ -226,19 +232,23 @@ fn is_refusal(failure: &watcher::Error) -> bool {
     status.code == 403 || status.code == 404 && kind == Some("namespaces")
 }
 
-fn tell<K: Kind>(scope: &mut Scope, failure: &watcher::Error) {
+fn log_failure<K: Kind>(scope: &mut Scope, failure: &watcher::Error) {
     let kind = K::plural(&());
     let text = failure.to_string();
-    if scope.told.as_ref() == Some(&text) {
+    if scope.logged_failure.as_ref() == Some(&text) {
         return;
     }
-    let missing = matches!(failure, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404);
+
+    let is_not_found = matches!(
+        failure,
+        watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404
+    );
     if is_refusal(failure) {
         warn!(
             namespace = ?scope.namespace, error = %text,
             "{kind} objects of a namespace cannot be listed; the other namespaces are still reconciled"
         );
-    } else if missing {
+    } else if is_not_found {
         error!(
             namespace = ?scope.namespace,
             "the definition of {kind}.pubsub.dev is not installed: apply what `pubsub-operator crd` prints"
@@ -246,7 +256,7 @@ fn tell<K: Kind>(scope: &mut Scope, failure: &watcher::Error) {
     } else {
         warn!(namespace = ?scope.namespace, error = %text, "watching {kind} failed; retrying");
     }
-    scope.told = Some(text);
+    scope.logged_failure = Some(text);
 }
 
 #[cfg(test)]
@@ -288,25 +298,25 @@ mod tests {
         for (code, kind) in [(403, "topics"), (404, "namespaces")] {
             let mut before = watch(&["gone", "here"]);
             assert_eq!(
-                complete(before.understand(0, failed(code, kind))),
+                complete(before.handle_event(0, failed(code, kind))),
                 Some(false)
             );
             assert_eq!(
-                complete(before.understand(1, Ok(Event::InitDone))),
+                complete(before.handle_event(1, Ok(Event::InitDone))),
                 Some(true)
             );
             let mut after = watch(&["gone", "here"]);
             assert_eq!(
-                complete(after.understand(1, Ok(Event::InitDone))),
+                complete(after.handle_event(1, Ok(Event::InitDone))),
                 Some(false)
             );
             assert_eq!(
-                complete(after.understand(0, failed(code, kind))),
+                complete(after.handle_event(0, failed(code, kind))),
                 Some(true)
             );
             assert_eq!(after.refused(), 1);
             assert_eq!(
-                complete(after.understand(0, Ok(Event::InitDone))),
+                complete(after.handle_event(0, Ok(Event::InitDone))),
                 Some(true)
             );
             assert_eq!(after.refused(), 0, "it is there again");
@@ -316,17 +326,17 @@ mod tests {
     #[test]
     fn without_the_definition_or_any_listing_everything_waits() {
         let mut watch = watch(&["one", "two"]);
-        watch.understand(0, Ok(Event::InitDone));
+        watch.handle_event(0, Ok(Event::InitDone));
         assert_eq!(
-            complete(watch.understand(1, failed(404, ""))),
+            complete(watch.handle_event(1, failed(404, ""))),
             None,
             "the definition is not there"
         );
-        assert_eq!(complete(watch.understand(1, failed(500, "topics"))), None);
+        assert_eq!(complete(watch.handle_event(1, failed(500, "topics"))), None);
         assert_eq!(watch.refused(), 0);
         let mut alone = self::watch(&["one"]);
         assert_eq!(
-            complete(alone.understand(0, failed(403, "topics"))),
+            complete(alone.handle_event(0, failed(403, "topics"))),
             Some(false)
         );
     }

@@ -29,6 +29,7 @@ pub(super) fn check(
 ) -> Result<(), (Objection, String)> {
     let companion = claim.companion.as_ref();
     let assignment = topic.and_then(assignment);
+
     if name.ends_with(DEAD_LETTERS) {
         // Brokers create a dead-letter topic without an owner. Unless it was assigned to a
         // namespace, it belongs to the namespace of its source topic.
@@ -38,12 +39,19 @@ pub(super) fn check(
             (_, None) => Ok(()),
         };
     }
-    topic.map_or(Ok(()), |topic| allowed(name, topic, claim))?;
-    let stays = assignment.is_some_and(|assignment| assignment.namespace == claim.me.namespace);
-    let follows =
+
+    if let Some(topic) = topic {
+        allowed(name, topic, claim)?;
+    }
+
+    // The dead letters need their own check only if the topic comes into this namespace. Those
+    // without an owner follow their source topic, if that exists.
+    let is_in_namespace =
+        assignment.is_some_and(|assignment| assignment.namespace == claim.me.namespace);
+    let follows_source =
         |dead_letters: &TopicDescription| topic.is_some() && dead_letters.config.owner.is_none();
     match companion {
-        Some(dead_letters) if !stays && !follows(dead_letters) => {
+        Some(dead_letters) if !is_in_namespace && !follows_source(dead_letters) => {
             allowed(name, dead_letters, claim)
         }
         Some(_) | None => Ok(()),
@@ -61,14 +69,17 @@ fn allowed(
     holder: &TopicDescription,
     claim: &Claim,
 ) -> Result<(), (Objection, String)> {
-    let (held, mine) = (&holder.name, &claim.me.namespace);
-    let subject = match held == name {
-        true => format!("topic {name}"),
-        false => format!("topic {name} shares dead letters with topic {held}, which"),
+    let held = &holder.name;
+    let mine = &claim.me.namespace;
+    let subject = if held == name {
+        format!("topic {name}")
+    } else {
+        format!("topic {name} shares dead letters with topic {held}, which")
     };
     let assign = format!(
         r#"an administrator can assign it: PATCH /admin/topics/{held}?take_ownership=true with {{"owner": {{"kind": "Namespace", "namespace": "{mine}"}}}}"#
     );
+
     match assignment(holder) {
         Some(assignment) if assignment.allows(mine) => Ok(()),
         Some(Assignment { namespace, .. }) => Err((

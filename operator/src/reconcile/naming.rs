@@ -104,7 +104,8 @@ impl Pass<'_> {
     /// Returns whether the namespace is about to get a prefix. A `Tenant` that was applied together
     /// with this object may not have come through the watch yet.
     async fn awaits_tenant(&self) -> Result<bool, kube::Error> {
-        let (tenancy, namespace) = (&self.job.tenancy, &self.me.namespace);
+        let tenancy = &self.job.tenancy;
+        let namespace = &self.me.namespace;
         match tenancy.standing(namespace) {
             Standing::Pending => Ok(true),
             Standing::Plain if tenancy.is_enabled() && *namespace != tenancy.home => {
