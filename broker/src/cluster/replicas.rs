@@ -674,14 +674,14 @@ impl ReplicasTask {
                 vec![]
             });
 
-            // The send result can be ignored, because the replica task exits only when the process
-            // does.
             let loaded = Input::Loaded {
                 to,
                 partition,
                 from,
                 batches,
             };
+            // The send result can be ignored, because the replica task exits only when the process
+            // does.
             let _ = replicas.send(ToReplicas::Input(Box::new(loaded))).await;
         });
     }

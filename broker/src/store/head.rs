@@ -135,7 +135,8 @@ impl Head {
                     )));
                 }
 
-                // The newest commit stored its digest in its last row, which has the highest id.
+                // A commit stores the digest in its last new row. That digest is newer than the one
+                // in `volume` only if the row was inserted after that one was saved.
                 if id >= head.next_id {
                     head.next_id = (id | 1).saturating_add(1);
                     newest_digest = stored.get(14)?;

@@ -336,7 +336,7 @@ impl Replicas {
                     link.deferred.insert(partition);
                 }
                 Next::NoSpace => {
-                    // It goes first in the next request, where it may exceed the size limit.
+                    // The partition keeps its turn for the next request.
                     link.queue.insert_first(partition);
                     break;
                 }

@@ -55,6 +55,7 @@ impl LogSummary {
             .unknown_end()
             .min(other.end)
             .max(other.unknown_end().min(self.end));
+
         shared_epochs.fold(committed.max(unknown), Offset::max)
     }
 
@@ -69,6 +70,7 @@ impl LogSummary {
         if self.verified.end.is_none_or(|end| end > offset) {
             newest = newest.max(self.verified.epoch);
         }
+
         (self.end > offset).then_some((self.high_watermark > offset, newest))
     }
 
@@ -77,11 +79,8 @@ impl LogSummary {
             .epochs
             .binary_search_by_key(&epoch, |(epoch, _)| *epoch)
             .ok()?;
-        Some(
-            self.epochs
-                .get(index + 1)
-                .map_or(self.end, |(_, start)| *start),
-        )
+        let next = self.epochs.get(index + 1);
+        Some(next.map_or(self.end, |(_, start)| *start))
     }
 
     /// Returns the offset below which this log's epochs are unknown. A log that was reset knows no

@@ -31,7 +31,7 @@ impl Service {
     /// This method is cancel safe, because it changes nothing.
     pub(in crate::service) async fn fetch_here(&self, fetch: &Fetch) -> Fetched {
         if fetch.newest {
-            // A follower learns the high watermark after the publisher does. Without asking the
+            // A follower may learn the high watermark after the publisher does. Without asking the
             // leader, a read could miss records that were just acknowledged.
             let reaches_end = |wanted: &&FetchPartition| {
                 let end = wanted.from.saturating_add(fetch.records_max.into());
