@@ -359,28 +359,28 @@ pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
 }
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
-    let settings = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(args
-            .retention
-            .map(|limit| limit.0)
-            .or(args.retention_ms.map(Some))).with_retention_bytes(args.retention_bytes.map(Some)).with_compact(args.compact.then_some(true)).with_max_record_bytes(args.max_record_bytes.map(Some)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election.then_some(true)).with_owner(args.owner.map(Some));
-    let owner_id = args.owner_id.map(BrokerId);
-    let request = TopicCreation::new(checked(&args.name)?, settings).with_owner_id(owner_id);
+    let retention = args.retention.map(|limit| limit.0);
+    let settings = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(retention.or(args.retention_ms.map(Some))).with_retention_bytes(args.retention_bytes.map(Some)).with_compact(args.compact.then_some(true)).with_max_record_bytes(args.max_record_bytes.map(Some)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election.then_some(true)).with_owner(args.owner.map(Some));
+    let name = checked(&args.name)?;
+    let request = TopicCreation::new(name, settings).with_owner_id(args.owner_id.map(BrokerId));
     let guard = Guard {
         take_ownership: args.take_ownership,
         ..Guard::default()
     };
+
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let created = admin
         .ensure_topic(&request, &guard)
         .await?;
+
     args.output.print(&created, |created| {
-        let done = if created.created {
+        let outcome = if created.created {
             "created topic"
         } else {
             "found existing topic"
         };
         format!(
-            "{done} {}: {} partition(s), {} replica(s), led by broker {}",
+            "{outcome} {}: {} partition(s), {} replica(s), led by broker {}",
             created.topic,
             created.partitions,
             created.replication_factor,

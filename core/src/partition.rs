@@ -73,7 +73,7 @@ const BACKOFF_MS_MAX: u64 = 500;
 /// The delay before an item that a follower could not accept is sent again.
 const RETRY_MS: u64 = 100;
 /// The interval at which a pending ISR change request is resent.
-const ASK_AGAIN_MS: u64 = 500;
+const ISR_RESEND_MS: u64 = 500;
 /// A member that has lagged for this long is removed from the ISR.
 const LAG_MS: u64 = 2_000;
 const LAG_CHECK_MS: u64 = 500;
@@ -259,7 +259,7 @@ pub struct Replicas {
     health: Assessment,
     expiry: expiry::Expiry,
     receipts: receipts::Table,
-    links: BTreeMap<BrokerId, link::Pushes>,
+    links: BTreeMap<BrokerId, link::Link>,
     keep_alive: keep_alive::KeepAlive,
     /// When this broker last appended published records, as their leader or as an in-sync follower.
     published_at: Option<Mono>,
@@ -285,7 +285,7 @@ pub struct Replicas {
     /// Links that must be checked for data to send in this step.
     busy: BTreeSet<BrokerId>,
     /// Replicas whose view must be published in this step.
-    seen: BTreeSet<TopicPartition>,
+    changed_views: BTreeSet<TopicPartition>,
     out: Out,
 }
 
@@ -304,17 +304,18 @@ impl Replicas {
     pub fn new(now: Mono, config: ReplicasConfig, mut stored: Vec<StoredReplica>) -> Self {
         let mut receipts = receipts::Table::default();
         for replica in &mut stored {
-            replica
-                .receipts
-                .drain(..)
-                .for_each(|row| receipts.load(now, replica.partition, row));
+            for row in replica.receipts.drain(..) {
+                receipts.load(now, replica.partition, row);
+            }
         }
+
         let mut replicas = stored
             .into_iter()
             .map(|stored| (stored.partition, Replica::new(log::Log::stored(stored))))
             .collect();
         let mut expiry = expiry::Expiry::default();
         expiry.load(&mut replicas);
+
         Self {
             rules: config.rules,
             config,
@@ -345,7 +346,7 @@ impl Replicas {
             tail_bytes: 0,
             touched: BTreeSet::new(),
             busy: BTreeSet::new(),
-            seen: BTreeSet::new(),
+            changed_views: BTreeSet::new(),
             out: Out::default(),
         }
     }
@@ -356,8 +357,9 @@ impl Replicas {
         self.steady += passed.min(self.ms(STALL_MS));
         self.now += passed;
         self.receipts.sweep(self.now);
+
         match input {
-            Input::Image(image) => self.obey(image),
+            Input::Image(image) => self.apply_image(image),
             Input::Append {
                 ticket,
                 partition,
@@ -365,44 +367,39 @@ impl Replicas {
                 acks,
                 expected_offset,
             } => {
-                self.gather(
-                    partition,
-                    appends::Append {
-                        ticket,
-                        batch,
-                        acks,
-                        expected_offset,
-                        restored: false,
-                    },
-                );
+                let append = appends::Append {
+                    ticket,
+                    batch,
+                    acks,
+                    expected_offset,
+                    restored: false,
+                };
+                self.gather(partition, append);
             }
             Input::Restore {
                 ticket,
                 partition,
                 batch,
             } => {
-                let (acks, expected_offset) = (Acks::All, Some(batch.base_offset()));
-                self.gather(
-                    partition,
-                    appends::Append {
-                        ticket,
-                        batch,
-                        acks,
-                        expected_offset,
-                        restored: true,
-                    },
-                );
+                let append = appends::Append {
+                    ticket,
+                    expected_offset: Some(batch.base_offset()),
+                    batch,
+                    acks: Acks::All,
+                    restored: true,
+                };
+                self.gather(partition, append);
             }
             Input::Flush { now_ms } => self.flush(now_ms),
-            Input::Written { id } => self.written(id),
+            Input::Written { id } => self.handle_written(id),
             Input::Request { id, from, request } => self.receive(id, from, &request),
-            Input::Reply { from, reply } => self.replied(from, reply),
+            Input::Reply { from, reply } => self.handle_reply(from, reply),
             Input::Loaded {
                 to,
                 partition,
                 from,
                 batches,
-            } => self.loaded(to, partition, from, batches),
+            } => self.handle_loaded(to, partition, from, batches),
             Input::Trim {
                 partition,
                 leader_epoch,
@@ -418,21 +415,21 @@ impl Replicas {
             Input::Storage { healthy } => self.storage_healthy = healthy,
             Input::Reserve { available } => self.reserve_available = available,
             Input::Compare { from, message } => self.receive_compare(from, message),
-            Input::Health(health) => self.assessed(health),
+            Input::Health(health) => self.apply_health(health),
             Input::Tick => self.fire_timers(),
         }
+
+        // Most inputs only note what has changed. The resulting work is done here, once per step.
         self.finish()
     }
 
     /// Returns when the next [`Input::Tick`] is due.
     pub fn deadline(&self) -> Mono {
+        let timer = self.timers.first();
         let round = self.rounds.deadline(!self.gathered.is_empty());
-        self.timers
-            .first()
-            .into_iter()
-            .chain(round)
-            .min()
-            .unwrap_or(self.now + IDLE_MS)
+
+        let earliest = timer.into_iter().chain(round).min();
+        earliest.unwrap_or(self.now + IDLE_MS)
     }
 
     /// Returns the visible state of one replica.
@@ -462,10 +459,12 @@ impl Replicas {
     /// may use the reserved disk space, so that consumers can still commit and drain a cluster
     /// whose disks are full.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
+        if self.storage_healthy {
+            return true;
+        }
+
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
-        self.storage_healthy
-            || (self.reserve_available
-                && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC))
+        self.reserve_available && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC)
     }
 
     fn fire_timers(&mut self) {
@@ -478,7 +477,7 @@ impl Replicas {
                     self.busy.insert(id);
                 }
                 Timer::Lag => self.lag_due(at),
-                Timer::Ask(partition) => self.ask_due(at, partition),
+                Timer::IsrRequest(partition) => self.isr_request_due(at, partition),
                 Timer::Compare => self.comparisons_due(),
                 Timer::Persist => self.persist_due(at),
             }
@@ -497,30 +496,39 @@ impl Replicas {
 
     /// Completes a step and returns its actions. Work is batched per partition and per link.
     fn finish(&mut self) -> Vec<Action> {
+        // Settle first, because a commit that has just completed lets the next one start. Then
+        // settle the partitions that were appended to.
         let acknowledged = self.settle_touched();
         if self.rounds.is_open(self.now, acknowledged) {
             self.place_gathered();
         }
         self.settle_touched();
+
         self.wake_deferred();
         while let Some(id) = self.busy.pop_first() {
-            self.pump(id);
+            self.send_pending(id);
         }
-        self.seal();
+
+        self.issue_write();
         self.arm_persist();
+        self.take_actions()
+    }
+
+    /// Returns the actions of this step, in the order in which the shell must perform them.
+    fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = std::mem::take(&mut self.out.pushes);
         actions.append(&mut self.out.writes);
+
         // Publish the views before the acknowledgements, so that a client that knows of a record
         // can read it.
-        for partition in std::mem::take(&mut self.seen) {
+        for partition in std::mem::take(&mut self.changed_views) {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();
             }
-            actions.push(Action::Visible {
-                partition,
-                view: self.view(partition),
-            });
+            let view = self.view(partition);
+            actions.push(Action::Visible { partition, view });
         }
+
         actions.append(&mut self.out.rest);
         actions
     }

@@ -1,6 +1,7 @@
 //! The HTTP handlers' interface to the broker: a cheaply cloned handle to the tasks that own the
 //! broker's state.
 
+use pubsub_core::feature::Feature;
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
 

@@ -303,6 +303,7 @@ pub fn administrators_fault(administrators: &[String]) -> Option<String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::access::User;
     use Permission::{Manage, Monitor, Publish, Read};
     use What::{AllTopics, Cluster, Group, Topic, Transaction};
     use proptest::prelude::*;

@@ -1,5 +1,6 @@
 //! The settings of a group's queue on a topic.
 
+use pubsub_core::feature::Feature;
 use super::{no_result, within};
 use crate::service::Service;
 use crate::service::context::Context;
