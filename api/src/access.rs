@@ -263,7 +263,10 @@ impl User {
     /// Returns the same user with other groups, whose names already include the issuer.
     #[must_use]
     pub fn with_groups(&self, groups: Vec<String>) -> Self {
-        Self { name: self.name.clone(), groups }
+        Self {
+            name: self.name.clone(),
+            groups,
+        }
     }
 
     /// Creates a user, prefixing its name and groups with the issuer's name.
@@ -547,10 +550,7 @@ mod tests {
         assert_eq!(to_string(&spec).unwrap(), to_string(&billing()).unwrap());
         assert!(!spec.is_extended());
         spec.allow.insert(Permission::Monitor);
-        assert_eq!(
-            (spec.is_extended(), spec.to_grant()),
-            (true, billing())
-        );
+        assert_eq!((spec.is_extended(), spec.to_grant()), (true, billing()));
         for subject in [
             Subject::Administrator,
             Subject::ServiceAccount("a/b".into()),

@@ -5,12 +5,9 @@ mod marks;
 
 pub use marks::{Marks, Span};
 
-use crate::ids::{
-    ConsumerId, GroupId, Offset, Reader, TopicName,
-};
+use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicName};
 use crate::limits::{
-    OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX,
-    WORK_REASON_BYTES_MAX,
+    OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
 };
 use crate::record::{Batch, BatchError};
 use base64::Engine;
@@ -208,7 +205,12 @@ pub struct JobRetry {
 
 impl JobRetry {
     pub fn new(offset: u64, attempts: u32, wait_ms: u64, last_error: Option<String>) -> Self {
-        Self { offset, attempts, wait_ms, last_error }
+        Self {
+            offset,
+            attempts,
+            wait_ms,
+            last_error,
+        }
     }
 }
 
@@ -383,7 +385,15 @@ impl DelayedBatch {
     /// Describes the encoded `batch`, whose partition was not chosen by key and which cannot be
     /// cancelled.
     pub fn new(id: u64, topic: String, partition: u32, due_ms: i64, batch: &[u8]) -> Self {
-        Self { id, topic, partition, due_ms, keyed_among: None, publish_id: None, batch: STANDARD.encode(batch) }
+        Self {
+            id,
+            topic,
+            partition,
+            due_ms,
+            keyed_among: None,
+            publish_id: None,
+            batch: STANDARD.encode(batch),
+        }
     }
 
     /// Returns the number of records in the batch, or `None` if the batch is corrupt.
@@ -458,5 +468,4 @@ impl DelayedImport {
             delayed,
         }
     }
-
 }

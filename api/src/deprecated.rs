@@ -8,13 +8,22 @@ mod constructors;
 mod engine;
 pub(crate) mod errors;
 pub(crate) mod groups;
-#[deprecated(since = "0.4.0", note = "brokers no longer use these types, which describe 0.3.0")]
+#[deprecated(
+    since = "0.4.0",
+    note = "brokers no longer use these types, which describe 0.3.0"
+)]
 #[warn(missing_docs)]
 pub mod internal;
-#[deprecated(since = "0.4.0", note = "brokers no longer use these types, which describe 0.3.0")]
+#[deprecated(
+    since = "0.4.0",
+    note = "brokers no longer use these types, which describe 0.3.0"
+)]
 #[warn(missing_docs)]
 pub mod link;
-#[deprecated(since = "0.4.0", note = "brokers no longer use these types, which describe 0.3.0")]
+#[deprecated(
+    since = "0.4.0",
+    note = "brokers no longer use these types, which describe 0.3.0"
+)]
 #[warn(missing_docs)]
 pub mod replicate;
 pub(crate) mod topic_options;

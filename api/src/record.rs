@@ -37,9 +37,9 @@ pub mod transaction;
 
 use crate::dedup::Receipts;
 use crate::ids::{LeaderEpoch, Offset};
-use bytes::{BufMut, Bytes, BytesMut};
 pub use acks::Acks;
-pub use compression::{Compression};
+use bytes::{BufMut, Bytes, BytesMut};
+pub use compression::Compression;
 pub use copy::KafkaForm;
 pub use json::check_json_text;
 pub use kafka::{KafkaBatchError, KafkaSizes};

@@ -19,7 +19,6 @@ mod shutdown;
 pub mod store;
 mod tasks;
 
-use pubsub_core::feature::Feature;
 use anyhow::Context;
 use auth::{Access, AccessConfig, AccessMode};
 use clap::Parser;
@@ -41,6 +40,7 @@ use peer::upgrade::UpgradeCheck;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::peer_tls::PeerTls;
 use pubsub_core::control::{CatchUp, Control, ControlConfig, Hard, Input, VERSIONS};
+use pubsub_core::feature::Feature;
 use pubsub_core::health::Monitor;
 use pubsub_core::ids::{BrokerId, RunId};
 use pubsub_core::partition::{Replicas, ReplicasConfig, StoredReplica};

@@ -40,13 +40,13 @@ mod tenants;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
-use pubsub_core::feature::Feature;
 use crate::auth::Access;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::members::Members;
 use memory::Memory;
 use page::Pages;
 use pubsub_core::control::image::Image;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, ClusterId};
 use std::collections::BTreeMap;
 use std::ops::Deref;

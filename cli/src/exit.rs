@@ -2,7 +2,7 @@
 
 use crate::signals::say;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use std::process::ExitCode;
 
 /// The text at the end of every `--help`.
@@ -154,9 +154,7 @@ impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let text = error.to_string();
         match &error {
-            CallError::Refused { problem, .. }
-                if problem.code() == ProblemCode::QuotaExceeded =>
-            {
+            CallError::Refused { problem, .. } if problem.code() == ProblemCode::QuotaExceeded => {
                 Self::refused(problem.code(), text).hint(QUOTA_HINT)
             }
             CallError::Refused { problem, .. } => Self::refused(problem.code(), text),

@@ -23,7 +23,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::limits::REPLICATION_FACTOR_MAX;
 use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -479,7 +479,10 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
     }
     // The saved `min_isr` may exceed the replication factor that `--rf` sets.
     let min_isr = rf.is_none().then_some(topic.config.min_isr);
-    let request = TopicCreation::named(topic.name.clone()).with_partitions(Some(topic.partitions)).with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor))).with_min_isr(min_isr);
+    let request = TopicCreation::named(topic.name.clone())
+        .with_partitions(Some(topic.partitions))
+        .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
+        .with_min_isr(min_isr);
     match admin.ensure_topic(&request, &Guard::default()).await {
         Ok(_) => Ok(false),
         Err(error) => {
@@ -496,7 +499,9 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
 
 /// Applies the settings that were omitted when the topic was created.
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
-    let change = TopicPatch::like(&topic.config).with_replication_factor(None).with_min_isr(None);
+    let change = TopicPatch::like(&topic.config)
+        .with_replication_factor(None)
+        .with_min_isr(None);
     if change != TopicPatch::default() {
         admin
             .patch_topic(&topic.name, &change, &Guard::default())

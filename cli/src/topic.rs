@@ -19,8 +19,7 @@ use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
-    TopicCreation, PartitionDescription, TopicDescription, TopicList,
-    TopicPatch,
+    PartitionDescription, TopicCreation, TopicDescription, TopicList, TopicPatch,
 };
 use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
@@ -360,7 +359,19 @@ pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
     let retention = args.retention.map(|limit| limit.0);
-    let settings = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(retention.or(args.retention_ms.map(Some))).with_retention_bytes(args.retention_bytes.map(Some)).with_compact(args.compact.then_some(true)).with_max_record_bytes(args.max_record_bytes.map(Some)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election.then_some(true)).with_owner(args.owner.map(Some));
+    let settings = args
+        .options
+        .patch()
+        .with_partitions(args.partitions)
+        .with_replication_factor(args.rf)
+        .with_min_isr(args.min_isr)
+        .with_retention_ms(retention.or(args.retention_ms.map(Some)))
+        .with_retention_bytes(args.retention_bytes.map(Some))
+        .with_compact(args.compact.then_some(true))
+        .with_max_record_bytes(args.max_record_bytes.map(Some))
+        .with_compression(args.compression.map(|how| how.0))
+        .with_unclean_election(args.unclean_election.then_some(true))
+        .with_owner(args.owner.map(Some));
     let name = checked(&args.name)?;
     let request = TopicCreation::new(name, settings).with_owner_id(args.owner_id.map(BrokerId));
     let guard = Guard {
@@ -369,9 +380,7 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     };
 
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let created = admin
-        .ensure_topic(&request, &guard)
-        .await?;
+    let created = admin.ensure_topic(&request, &guard).await?;
 
     args.output.print(&created, |created| {
         let outcome = if created.created {
@@ -391,9 +400,22 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
 }
 
 async fn alter(args: AlterArgs) -> Result<(), Failure> {
-    let change = args.options.patch().with_partitions(args.partitions).with_replication_factor(args.rf).with_min_isr(args.min_isr).with_retention_ms(args.retention.or(args.retention_ms).map(|limit| limit.0)).with_retention_bytes(args.retention_bytes.map(|limit| limit.0)).with_compact(args.compact).with_max_record_bytes(args.max_record_bytes.map(|limit| limit.0)).with_compression(args.compression.map(|how| how.0)).with_unclean_election(args.unclean_election).with_owner(args
-            .owner
-            .map(|owner| Some(owner).filter(|owner| !owner.is_null())));
+    let change = args
+        .options
+        .patch()
+        .with_partitions(args.partitions)
+        .with_replication_factor(args.rf)
+        .with_min_isr(args.min_isr)
+        .with_retention_ms(args.retention.or(args.retention_ms).map(|limit| limit.0))
+        .with_retention_bytes(args.retention_bytes.map(|limit| limit.0))
+        .with_compact(args.compact)
+        .with_max_record_bytes(args.max_record_bytes.map(|limit| limit.0))
+        .with_compression(args.compression.map(|how| how.0))
+        .with_unclean_election(args.unclean_election)
+        .with_owner(
+            args.owner
+                .map(|owner| Some(owner).filter(|owner| !owner.is_null())),
+        );
     if change == TopicPatch::default() {
         return Err(Failure::usage("no setting to change was specified")
             .hint("see `pubsub topic alter --help`"));

@@ -6,11 +6,10 @@ use pubsub_api::access::{Grant, Grants};
 use pubsub_api::ids::{BrokerId, Offset};
 use pubsub_api::limits::{POLL_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_api::wire::admin::{
-    TopicPatch, BrokerDescription, BrokerList, ControllerDescription, TopicCreation,
-    EventList, FoundAnewRequest, GroupDeleted, GroupList,
-    GroupReset, GroupStatus, Metadata, ReassignRequest, ResetGroupRequest, TopicAltered,
-    TopicCreated, TopicDeleted, TopicDescription, TopicList, TopicReplicas,
-    TopicsCreated,
+    BrokerDescription, BrokerList, ControllerDescription, EventList, FoundAnewRequest,
+    GroupDeleted, GroupList, GroupReset, GroupStatus, Metadata, ReassignRequest, ResetGroupRequest,
+    TopicAltered, TopicCreated, TopicCreation, TopicDeleted, TopicDescription, TopicList,
+    TopicPatch, TopicReplicas, TopicsCreated,
 };
 use pubsub_api::wire::client::{CommitRequest, Committed, FORWARDED_HEADER, Polled};
 use pubsub_api::wire::work::{WorkSettings, WorkStatus};
@@ -80,7 +79,11 @@ impl Admin {
     /// # Errors
     /// `TOPIC_OWNED` if the topic has a different owner, `TOPIC_EXISTS` if it has different
     /// settings; otherwise see [`CallError`].
-    pub async fn ensure_topic(&self, topic: &TopicCreation, guard: &Guard) -> Result<TopicCreated, CallError> {
+    pub async fn ensure_topic(
+        &self,
+        topic: &TopicCreation,
+        guard: &Guard,
+    ) -> Result<TopicCreated, CallError> {
         let request = self
             .change(Method::POST, "/admin/topics")
             .json(topic)
@@ -93,7 +96,11 @@ impl Admin {
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn ensure_topics(&self, topics: &[TopicCreation], guard: &Guard) -> Result<TopicsCreated, CallError> {
+    pub async fn ensure_topics(
+        &self,
+        topics: &[TopicCreation],
+        guard: &Guard,
+    ) -> Result<TopicsCreated, CallError> {
         let request = self
             .change(Method::POST, "/admin/topics:batch")
             .json(&json!({ "topics": topics }))
@@ -107,7 +114,12 @@ impl Admin {
     /// # Errors
     /// `TOPIC_NOT_FOUND`; `TOPIC_OWNED` if the guard names another owner; otherwise see
     /// [`CallError`].
-    pub async fn patch_topic(&self, name: &str, patch: &TopicPatch, guard: &Guard) -> Result<TopicAltered, CallError> {
+    pub async fn patch_topic(
+        &self,
+        name: &str,
+        patch: &TopicPatch,
+        guard: &Guard,
+    ) -> Result<TopicAltered, CallError> {
         let request = self.change(Method::PATCH, format!("/admin/topics/{}", segment(name)));
         self.transport.json(guard.on(request.json(patch))).await
     }

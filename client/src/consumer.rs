@@ -388,8 +388,8 @@ impl Consumer {
                 Ok(subscribed) => return Ok(subscribed),
                 Err(error) => error,
             };
-            let fenced =
-                self.reader.member_epoch.is_some() && error.problem_code() == Some(ProblemCode::MemberFenced);
+            let fenced = self.reader.member_epoch.is_some()
+                && error.problem_code() == Some(ProblemCode::MemberFenced);
             match self.failure(error) {
                 ConsumeError::Call(_) if fenced => self.forget_membership(),
                 error => return Err(error),

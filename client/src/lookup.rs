@@ -40,11 +40,7 @@ impl Client {
             .await
         {
             Ok(record) => Ok(Some(record)),
-            Err(error)
-                if error.problem_code() == Some(ProblemCode::KeyNotFound) =>
-            {
-                Ok(None)
-            }
+            Err(error) if error.problem_code() == Some(ProblemCode::KeyNotFound) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use cluster::Cluster;
 use connections::{Connections, lost};
 use notice::{Progress, Told};
-use pubsub_api::wire::error::{Detail, ProblemCode, Problem};
+use pubsub_api::wire::error::{Detail, Problem, ProblemCode};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;

@@ -6,6 +6,10 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use pubsub_api::ids::BrokerId;
+use pubsub_api::wire::admin::{ReassignRequest, TopicCreation, TopicPatch};
+use pubsub_api::wire::client::partition_of_key;
+use pubsub_api::wire::error::{Problem, ProblemCode};
 use pubsub_client::Client;
 use pubsub_client::consumer::{ConsumeError, Consumer, ConsumerConfig, Start};
 use pubsub_client::events::Observed;
@@ -13,12 +17,6 @@ use pubsub_client::producer::{ProducerConfig, PublishError};
 use pubsub_client::record::NewRecord;
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::{CallError, Effect, Request, TransportConfig};
-use pubsub_api::ids::BrokerId;
-use pubsub_api::wire::admin::{
-    TopicPatch, TopicCreation, ReassignRequest,
-};
-use pubsub_api::wire::client::partition_of_key;
-use pubsub_api::wire::error::{ProblemCode, Problem};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -152,7 +150,8 @@ async fn without_any_broker_the_failure_is_definite_and_comes_at_the_deadline() 
 
 #[tokio::test]
 async fn a_refusal_is_not_repeated() {
-    let (router, count) = counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "no topic x")));
+    let (router, count) =
+        counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "no topic x")));
     let url = serve(router).await;
     let error = client(&[&url])
         .transport()
@@ -1562,10 +1561,7 @@ async fn a_broker_tells_of_a_change_before_the_client_gives_up() {
         .ensure_topic(&TopicCreation::default(), &guard)
         .await
         .unwrap_err();
-    admin
-        .ensure_topics(&[], &guard)
-        .await
-        .unwrap_err();
+    admin.ensure_topics(&[], &guard).await.unwrap_err();
     admin
         .patch_topic("t", &TopicPatch::default(), &guard)
         .await

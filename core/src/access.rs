@@ -10,5 +10,9 @@ use crate::feature::Feature;
 
 /// Returns the feature that a cluster needs to store this grant.
 pub fn required_feature(grant: &GrantSpec) -> Feature {
-    if grant.is_extended() { Feature::ExtendedGrants } else { Feature::Grants }
+    if grant.is_extended() {
+        Feature::ExtendedGrants
+    } else {
+        Feature::Grants
+    }
 }

@@ -67,10 +67,10 @@ use crate::ids::{
     At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, RunId, StorageId, TopicId, TopicName,
     Voter,
 };
+use crate::peer::messages::{AlterIsr, Message, Pause};
 use crate::peer::notice::Decline;
 use crate::rules::Rules;
 use crate::wire::admin::TopicPatch;
-use crate::peer::messages::{AlterIsr, Message, Pause};
 use crate::wire::tenants::Tenant;
 use image::Image;
 use serde::{Deserialize, Serialize};

@@ -33,7 +33,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-
 /// The initial backoff before a failed delivery is retried, in milliseconds. It doubles with each
 /// failure.
 const PAUSE_MS: u64 = 100;

@@ -99,14 +99,22 @@ pub fn transaction(
     detail.open_ms = description.open_ms;
 
     let participants = &description.participants;
-    detail.groups = participants.groups.iter().map(ToString::to_string).collect();
+    detail.groups = participants
+        .groups
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     for (id, partitions) in &participants.topics {
         if let Some(topic) = image.topics.get(id) {
             let partitions = partitions.iter().copied().collect();
-            detail.topics.push(TransactionTopic::new(topic.name.to_string(), partitions));
+            detail
+                .topics
+                .push(TransactionTopic::new(topic.name.to_string(), partitions));
         }
     }
-    detail.topics.sort_by(|one, other| one.topic.cmp(&other.topic));
+    detail
+        .topics
+        .sort_by(|one, other| one.topic.cmp(&other.topic));
     detail
 }
 

@@ -71,7 +71,24 @@ impl Feature {
             Self::KafkaBatches => 5,
             Self::Compaction => 6,
             Self::Queues => 7,
-            Self::AllDeadLetters | Self::Backups | Self::DelayCancellation | Self::Deduplication | Self::ExtendedGrants | Self::GroupExpiry | Self::GrownTopics | Self::JobControl | Self::KafkaGroups | Self::KeyLookup | Self::LargeKafkaBatches | Self::LargeRecords | Self::Purge | Self::Rebalancing | Self::Redrive | Self::Tenants | Self::TopicExtras | Self::Transactions => 8,
+            Self::AllDeadLetters
+            | Self::Backups
+            | Self::DelayCancellation
+            | Self::Deduplication
+            | Self::ExtendedGrants
+            | Self::GroupExpiry
+            | Self::GrownTopics
+            | Self::JobControl
+            | Self::KafkaGroups
+            | Self::KeyLookup
+            | Self::LargeKafkaBatches
+            | Self::LargeRecords
+            | Self::Purge
+            | Self::Rebalancing
+            | Self::Redrive
+            | Self::Tenants
+            | Self::TopicExtras
+            | Self::Transactions => 8,
             Self::Notices => 9,
         }
     }

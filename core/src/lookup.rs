@@ -14,7 +14,6 @@ use crate::record::{Batch, BatchError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-
 /// A record in an index. Entries are ordered by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {

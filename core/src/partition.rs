@@ -51,10 +51,10 @@ use crate::ids::{At, BrokerEpoch, BrokerId, LeaderEpoch, Offset, RunId, TopicPar
 use crate::limits::GROUPS_TOPIC;
 use crate::record::Batch;
 use crate::rules::Rules;
-pub use pubsub_api::record::Acks;
 pub use epochs::Epochs;
 pub use outcome::{AppendError, Appended};
 pub use producers::ProducerBatch;
+pub use pubsub_api::record::Acks;
 pub use receipts::KeyCounts;
 use replica::Replica;
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,6 @@ pub use step::{Action, Input};
 pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
-
 
 /// The initial backoff before a request to an unresponsive broker is retried. It doubles up to the
 /// maximum.

@@ -18,7 +18,7 @@ use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPar
 use crate::isolation::{Aborted, Isolation};
 use crate::partition::ReplicaView;
 use crate::record::timestamps::TimeQuery;
-use crate::wire::admin::{TopicPatch, TopicCreation};
+use crate::wire::admin::{TopicCreation, TopicPatch};
 use crate::wire::error::Problem;
 use crate::wire::tenants::Tenant;
 use serde::{Deserialize, Serialize};

@@ -176,7 +176,9 @@ impl Accounts {
         }
         let admin = self.client.admin();
         let held = match admin.account_keys().await {
-            Err(error) if error.problem_code() == Some(ProblemCode::MethodNotAllowed) => self.sent.clone(),
+            Err(error) if error.problem_code() == Some(ProblemCode::MethodNotAllowed) => {
+                self.sent.clone()
+            }
             held => held.context("read the brokers' signing keys")?,
         };
         let mut document = self.keys(held.as_ref()).await?;

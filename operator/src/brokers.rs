@@ -17,8 +17,8 @@ use pubsub_client::Client;
 use pubsub_client::admin::Guard;
 use pubsub_client::transport::{CallError, Request};
 use pubsub_core::wire::admin::{
-    TopicPatch, TopicCreation, GroupStatus, Metadata, TopicAltered, TopicCreated,
-    TopicDescription, TopicList,
+    GroupStatus, Metadata, TopicAltered, TopicCreated, TopicCreation, TopicDescription, TopicList,
+    TopicPatch,
 };
 use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
@@ -118,10 +118,7 @@ impl Brokers {
     ///
     /// # Cancel safety
     /// If the future is dropped, the topic may or may not be created. Retrying is safe.
-    pub async fn create(
-        &self,
-        request: &TopicCreation,
-    ) -> Result<TopicCreated, CallError> {
+    pub async fn create(&self, request: &TopicCreation) -> Result<TopicCreated, CallError> {
         self.client
             .admin()
             .ensure_topic(request, &Guard::default())
@@ -147,10 +144,7 @@ impl Brokers {
             owner_uid: (!take_ownership).then(|| owner_uid.to_owned()),
             take_ownership,
         };
-        self.client
-            .admin()
-            .patch_topic(topic, change, &guard)
-            .await
+        self.client.admin().patch_topic(topic, change, &guard).await
     }
 
     /// Deletes a topic that `owner_uid` owns, and returns whether it existed.
@@ -216,9 +210,7 @@ impl Brokers {
         owner: Option<Value>,
     ) -> Result<(), CallError> {
         let change = TopicPatch::default().with_owner(Some(owner));
-        self.alter(topic, &change, owner_uid, false)
-            .await
-            .map(drop)
+        self.alter(topic, &change, owner_uid, false).await.map(drop)
     }
 
     /// Returns each topic's owner as stored on the brokers.
@@ -307,7 +299,9 @@ fn by_topic(lags: impl Iterator<Item = (String, String, i64)>) -> BTreeMap<Strin
 }
 
 fn is(error: &CallError, code: ProblemCode) -> bool {
-    error.problem().is_some_and(|problem| problem.code() == code)
+    error
+        .problem()
+        .is_some_and(|problem| problem.code() == code)
 }
 
 fn is_not_found(error: &CallError) -> bool {

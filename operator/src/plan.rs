@@ -13,7 +13,7 @@ use crate::crd::{AdoptionPolicy, Encryption, TopicSpec};
 use crate::owner::{Assignment, Owner};
 use desired::{Desired, Difference};
 use pubsub_core::wire::admin::{
-    TopicPatch, BrokerDescription, BrokerStanding, TopicCreation, TopicDescription,
+    BrokerDescription, BrokerStanding, TopicCreation, TopicDescription, TopicPatch,
 };
 
 /// A snapshot of the state that the brokers report.

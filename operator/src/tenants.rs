@@ -23,7 +23,7 @@ use kube::{Resource, ResourceExt};
 use plan::{OWNER, Plan, Verdict};
 use pubsub_client::Client;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tenants::{self as wire, TenantDescription};
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -17,7 +17,9 @@ impl TopicAltered {
     pub fn new(before: Option<&TopicEntry>, topic: TopicDescription) -> Self {
         let altered = Self::of(topic);
         match before {
-            Some(before) => altered.compared_with(&before.config, before.partitions.len(), before.grown),
+            Some(before) => {
+                altered.compared_with(&before.config, before.partitions.len(), before.grown)
+            }
             None => altered,
         }
     }
@@ -27,10 +29,18 @@ impl JobList {
     /// Builds the response from a page of jobs that a coordinator has just reported. `now_ms` is in
     /// milliseconds since the Unix epoch.
     #[deprecated(since = "0.4.0", note = "use `JobList::page`")]
-    pub fn new(group: String, topic: String, page: Vec<JobReport>, more: bool, now_ms: i64) -> Self {
+    pub fn new(
+        group: String,
+        topic: String,
+        page: Vec<JobReport>,
+        more: bool,
+        now_ms: i64,
+    ) -> Self {
         let jobs = page.into_iter().map(|job| OpenJob {
             last_error: job.last_error,
-            next_attempt_ms: job.wait_ms.map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms)),
+            next_attempt_ms: job
+                .wait_ms
+                .map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms)),
             ..OpenJob::new(job.id, job.state, job.attempts)
         });
         Self::page(group, topic, jobs.collect(), more)
@@ -45,12 +55,18 @@ impl WorkStatus {
         let total = |count: fn(&OpenRecords) -> u64| working_on.partitions.iter().map(count).sum();
         let idle = Self::idle(topic);
         Self {
-            dead_letter_topic: settings.dead_letter_topic.map_or(idle.dead_letter_topic, |name| name.to_string()),
+            dead_letter_topic: settings
+                .dead_letter_topic
+                .map_or(idle.dead_letter_topic, |name| name.to_string()),
             max_attempts: settings.max_attempts,
             ack_wait_ms: settings.ack_wait_ms,
             ordered: settings.ordered,
             filter: settings.filter,
-            from: if settings.from_end { BeginAt::Latest } else { BeginAt::Earliest },
+            from: if settings.from_end {
+                BeginAt::Latest
+            } else {
+                BeginAt::Earliest
+            },
             dead_letters: settings.dead_letters,
             paused: settings.paused,
             max_in_flight: settings.max_in_flight.map_or(0, NonZeroU32::get),

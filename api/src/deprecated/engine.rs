@@ -5,8 +5,8 @@ mod by_broker;
 
 use crate::access::{GrantSpec, GrantSpecs, Identity};
 use crate::ids::{
-    At, BrokerEpoch, BrokerId, ClusterId, GroupId, LeaderEpoch, Offset, PartEpoch, RunId, StorageId,
-    TopicId, TopicName, TopicPartition,
+    At, BrokerEpoch, BrokerId, ClusterId, GroupId, LeaderEpoch, Offset, PartEpoch, RunId,
+    StorageId, TopicId, TopicName, TopicPartition,
 };
 use crate::record::transaction::ProducerEpoch;
 use crate::topic::TopicConfig;

@@ -7,8 +7,8 @@
 //! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A forwarded client request and
 //! its response are `head length u32 · head, JSON · body`.
 
-use crate::ids::{Offset, TopicId, TopicPartition};
 use super::engine::{FetchFrom, Fetched};
+use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::LINK_BODY_BYTES_MAX;
 use crate::record::{Acks, Batch, BatchError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -14,7 +14,10 @@ use std::marker::PhantomData;
 /// Further settings of a topic that is created or changed. An omitted setting keeps its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
-#[deprecated(since = "0.4.0", note = "use `TopicPatch` or `TopicCreation`, which have all settings")]
+#[deprecated(
+    since = "0.4.0",
+    note = "use `TopicPatch` or `TopicCreation`, which have all settings"
+)]
 pub struct TopicOptions {
     /// How a record's key selects its partition: `crc32c` (default), or `murmur2` as in Kafka's Java client.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,7 +66,10 @@ impl TopicOptions {
 /// The body of a request that creates or changes a topic, with its options.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[non_exhaustive]
-#[deprecated(since = "0.4.0", note = "use `TopicPatch` or `TopicCreation`, which have all settings")]
+#[deprecated(
+    since = "0.4.0",
+    note = "use `TopicPatch` or `TopicCreation`, which have all settings"
+)]
 pub struct WithOptions<T> {
     /// The rest of the request body.
     #[serde(flatten)]

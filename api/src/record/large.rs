@@ -5,13 +5,12 @@
 //! a batch must check it against [`TopicConfig::batch_bytes_max`].
 
 use super::Batch;
-use crate::topic::TopicConfig;
 use crate::ids::TopicName;
 use crate::limits::{
     BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX,
 };
+use crate::topic::TopicConfig;
 use std::io::Cursor;
-
 
 impl Batch {
     /// Returns whether the batch exceeds the size limit of an ordinary batch.

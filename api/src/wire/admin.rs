@@ -17,9 +17,8 @@ pub use batch::{TopicCreations, TopicResult, TopicsCreated};
 pub use brokers::{BrokerDescription, BrokerList, BrokerStanding};
 pub use events::{ClusterEvent, EventList};
 pub use groups::{
-    AssignedPartition, GroupAssignment, GroupDeleted, GroupList, GroupPartition,
-    GroupReset, GroupStatus, GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition,
-    ResetTo,
+    AssignedPartition, GroupAssignment, GroupDeleted, GroupList, GroupPartition, GroupReset,
+    GroupStatus, GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition, ResetTo,
 };
 pub use partitioner::Partitioner;
 pub use settings::{TopicCreation, TopicPatch};
@@ -31,8 +30,8 @@ pub use crate::deprecated::{
     topics::{AlterTopicRequest, CreateTopicRequest, CreateTopicsRequest, TopicSettings},
 };
 
-use crate::topic::TopicConfig;
 use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, TopicId};
+use crate::topic::TopicConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

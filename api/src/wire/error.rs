@@ -56,7 +56,11 @@ pub enum Detail {
 impl Detail {
     /// Returns the explanation of `TOPIC_EXISTS`.
     pub fn topic_exists(topic: String, message: String) -> Self {
-        Self::Topic { error: ErrorCode::TopicExists, topic, message }
+        Self::Topic {
+            error: ErrorCode::TopicExists,
+            topic,
+            message,
+        }
     }
 }
 

@@ -64,7 +64,16 @@ pub struct BrokerShare {
 impl BrokerShare {
     /// Returns the share of a broker that holds nothing.
     pub fn empty(broker_id: BrokerId, zone: Option<String>) -> Self {
-        Self { broker_id, zone, replicas: 0, leaders: 0, bytes: 0, planned_replicas: 0, planned_leaders: 0, planned_bytes: 0 }
+        Self {
+            broker_id,
+            zone,
+            replicas: 0,
+            leaders: 0,
+            bytes: 0,
+            planned_replicas: 0,
+            planned_leaders: 0,
+            planned_bytes: 0,
+        }
     }
 }
 
@@ -89,8 +98,20 @@ pub struct PlannedMove {
 
 impl PlannedMove {
     /// Describes a move.
-    pub fn new(topic: String, partition: u32, from: Vec<BrokerId>, to: Vec<BrokerId>, bytes: u64) -> Self {
-        Self { topic, partition, from, to, bytes }
+    pub fn new(
+        topic: String,
+        partition: u32,
+        from: Vec<BrokerId>,
+        to: Vec<BrokerId>,
+        bytes: u64,
+    ) -> Self {
+        Self {
+            topic,
+            partition,
+            from,
+            to,
+            bytes,
+        }
     }
 }
 

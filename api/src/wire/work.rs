@@ -11,8 +11,8 @@ pub use jobs::{JobList, LagTotal, OpenJob, Retried, RetryRequest};
 pub use settings::{WorkSettings, WorkStatus};
 
 use super::client::{Encoding, ReadRecord};
-use crate::work::WaitingFor;
 use crate::ids::{BrokerId, ConsumerId, GroupId, Offset};
+use crate::work::WaitingFor;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 

@@ -28,7 +28,11 @@ impl Default for Backoff {
 
 impl Backoff {
     pub fn new(initial_ms: u64, multiplier: Multiplier, max_ms: u64) -> Self {
-        Self { initial_ms, multiplier, max_ms }
+        Self {
+            initial_ms,
+            multiplier,
+            max_ms,
+        }
     }
 
     /// Returns the delay after this many attempts, in milliseconds.

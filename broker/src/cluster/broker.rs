@@ -1,9 +1,9 @@
 //! The HTTP handlers' interface to the broker: a cheaply cloned handle to the tasks that own the
 //! broker's state.
 
-use pubsub_core::feature::Feature;
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
+use pubsub_core::feature::Feature;
 
 use crate::cluster::groups::GroupsHandle;
 use crate::cluster::health::HealthHandle;
@@ -19,8 +19,8 @@ use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
-use pubsub_core::record::Batch;
 use pubsub_core::peer::link::{AppendRequest, Kind};
+use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};

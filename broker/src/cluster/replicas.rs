@@ -24,8 +24,8 @@ use pubsub_core::partition::{
     Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, ReplicaWrite, Replicas,
     RequestId, WriteId,
 };
-use pubsub_core::record::Batch;
 use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest};
+use pubsub_core::record::Batch;
 use pusher::Pusher;
 use signals::Signals;
 use std::collections::{BTreeMap, HashMap, VecDeque};

@@ -28,7 +28,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId, TopicName};
 use pubsub_core::limits::{PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::peer::{Applied, Change, TopicChange};
-use pubsub_core::wire::admin::{TopicPatch, TopicAltered, TopicDescription};
+use pubsub_core::wire::admin::{TopicAltered, TopicDescription, TopicPatch};
 use pubsub_core::wire::client::METADATA_HEADER;
 use pubsub_core::wire::error::Problem;
 use std::sync::Arc;

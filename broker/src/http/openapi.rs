@@ -7,11 +7,11 @@ use super::route::{Route, RouteIndex, route, router};
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
 use std::sync::LazyLock;
-use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
 use utoipa::OpenApi;
+use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -217,10 +217,7 @@ mod tests {
     fn problems_are_described_with_the_codes_that_are_sent() {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         let described = &document["components"]["schemas"]["ErrorCode"]["enum"];
-        let sent: Vec<&str> = ProblemCode::ALL
-            .iter()
-            .map(|code| code.as_str())
-            .collect();
+        let sent: Vec<&str> = ProblemCode::ALL.iter().map(|code| code.as_str()).collect();
         assert_eq!(*described, serde_json::json!(sent));
     }
 

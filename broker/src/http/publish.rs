@@ -15,7 +15,6 @@ mod options;
 mod pieces;
 mod trace;
 
-use pubsub_core::feature::Feature;
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::lines::Lines;
 use crate::http::serve::call::hold;
@@ -32,6 +31,7 @@ use http::HeaderValue;
 use options::{PublishOptions, wanted};
 use pieces::push;
 use pubsub_core::dedup::{Claim, Layout};
+use pubsub_core::feature::Feature;
 use pubsub_core::limits::PRODUCER_BATCHES_MAX;
 use pubsub_core::partition::Appended;
 use pubsub_core::quota::Rate;
@@ -182,7 +182,8 @@ pub(crate) async fn publish(
         Body::Lines(lines) => Box::pin(at.lines(lines)).await,
         // Store the batch as it was sent, if that form is smaller and every broker can read it.
         Body::Batch { sent, plain }
-            if sent.bytes().len() < plain.bytes().len() && app.reaches(Feature::CompressedBatches) =>
+            if sent.bytes().len() < plain.bytes().len()
+                && app.reaches(Feature::CompressedBatches) =>
         {
             drop(plain);
             at.batch(sent).await

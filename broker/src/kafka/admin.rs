@@ -20,7 +20,7 @@ use pubsub_core::kafka::cluster::Outcome;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

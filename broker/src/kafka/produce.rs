@@ -3,8 +3,6 @@
 
 mod transactional;
 
-use pubsub_core::control::kafka_settings;
-use pubsub_core::feature::Feature;
 use super::outside::is_early;
 use super::{Begun, Conversation, Kafka, millis, topic_code};
 use crate::service::context::Context;
@@ -14,6 +12,8 @@ use crate::service::topics::Topic;
 use crate::service::transactions::Confirmed;
 use futures::FutureExt;
 use futures::future::join_all;
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -243,7 +243,7 @@ impl Conversation {
 
 fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
     let config = &topic.entry.config;
-    let Some(allowed) = config.allowed_timestamps(crate::clock::trusted_ms) else {
+    let Some(allowed) = kafka_settings::allowed_timestamps(config, crate::clock::trusted_ms) else {
         return Ok(());
     };
 
@@ -303,14 +303,17 @@ impl Kafka {
         if sizes.is_large
             && !self
                 .service
-                .await_level(Feature::LargeKafkaBatches, Instant::now() + Duration::from_secs(2))
+                .await_level(
+                    Feature::LargeKafkaBatches,
+                    Instant::now() + Duration::from_secs(2),
+                )
                 .await
         {
             let why = format!(
                 "the batch is too large: lower batch.size. A batch can have at most {BATCH_RECORDS_MAX} \
                  records and {BATCH_BYTES_MAX} bytes until the cluster enables newer features (feature \
                  level {}), about ten minutes after all brokers are upgraded",
-Feature::LargeKafkaBatches.level()
+                Feature::LargeKafkaBatches.level()
             );
             return Err(refused(Code::MessageTooLarge, why));
         }

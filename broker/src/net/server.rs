@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use pubsub_client::peer_tls::TLS_FIRST_BYTE;
-use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON, Problem};
+use pubsub_core::wire::error::{PROBLEM_JSON, Problem, ProblemCode};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;

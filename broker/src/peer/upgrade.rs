@@ -11,8 +11,8 @@ use futures::future::join_all;
 use http::StatusCode;
 use pubsub_core::control::{Hard, may_have_outdated_brokers, outdated_broker_message};
 use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::discovery::DiscoveryMap;
 use pubsub_core::peer::link::Kind;
+use pubsub_core::wire::discovery::DiscoveryMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -4,7 +4,6 @@
 mod commands;
 mod empty;
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{
@@ -15,12 +14,13 @@ use commands::{command, repeatable};
 use pubsub_core::access;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::control::{self, Refusal};
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::{Applied, Change, Request, TopicChange};
-use pubsub_core::record::{raises_record_limit};
+use pubsub_core::record::raises_record_limit;
 use pubsub_core::wire::admin::TopicCreation;
-use pubsub_core::wire::error::{ProblemCode, FieldError, Problem};
+use pubsub_core::wire::error::{FieldError, Problem, ProblemCode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -185,7 +185,9 @@ impl Service {
             return Ok(Vec::new());
         }
 
-        let features = changes.iter().filter_map(|change| self.required_feature(change));
+        let features = changes
+            .iter()
+            .filter_map(|change| self.required_feature(change));
         if let Some(feature) = features.max_by_key(|feature| feature.level()) {
             self.await_level(feature, deadline).await;
         }
@@ -240,7 +242,9 @@ impl Service {
     /// Returns the feature that a change needs, or `None` if every cluster can store it.
     fn required_feature(&self, change: &Change) -> Option<Feature> {
         let (name, change) = match change {
-            Change::Topic { extras, .. } if !extras.is_empty() => return Some(Feature::TopicExtras),
+            Change::Topic { extras, .. } if !extras.is_empty() => {
+                return Some(Feature::TopicExtras);
+            }
             Change::Topic { name, change, .. } => (name, &**change),
             Change::SetTenant(..) => return Some(Feature::Tenants),
             Change::RecordBackup(_) => return Some(Feature::Backups),

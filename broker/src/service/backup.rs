@@ -5,14 +5,14 @@ pub(crate) mod delayed;
 pub(crate) mod progress;
 pub(crate) mod records;
 
-use pubsub_core::feature::Feature;
 use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
-use pubsub_core::backup::{ImportError};
+use pubsub_core::backup::ImportError;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;

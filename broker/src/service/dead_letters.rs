@@ -1,6 +1,5 @@
 //! Determines the dead-letter topic of a queue, and authorizes writes to it.
 
-use pubsub_core::describe;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult};
@@ -8,6 +7,7 @@ use crate::service::topics::Topic;
 use pubsub_core::access::{DEAD_LETTERS, Identity};
 use pubsub_core::control::check_partition_quota;
 use pubsub_core::control::image::Image;
+use pubsub_core::describe;
 use pubsub_core::group::work::WorkingOn;
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
@@ -92,9 +92,14 @@ pub(crate) async fn dead_letter_topic(
     match service.topic(&SYSTEM, &name).await {
         Err(error) if error.code() == ProblemCode::TopicNotFound => {
             let config = &source.entry.config;
-            let request = TopicCreation::named(name.clone()).with_partitions(Some(source.partitions())).with_replication_factor(Some(config.replication_factor)).with_max_record_bytes(config
-                    .max_record_bytes
-                    .filter(|_| config.allows_large_records()));
+            let request = TopicCreation::named(name.clone())
+                .with_partitions(Some(source.partitions()))
+                .with_replication_factor(Some(config.replication_factor))
+                .with_max_record_bytes(
+                    config
+                        .max_record_bytes
+                        .filter(|_| config.allows_large_records()),
+                );
             service
                 .create_topic(&SYSTEM, request, Instant::now() + TIMEOUT)
                 .await?;

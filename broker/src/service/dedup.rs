@@ -4,7 +4,6 @@
 //! that, because the earlier request may have gone to other partitions. It may have had other
 //! record keys or a different delay setting, or have been sent before partitions were added.
 
-use pubsub_core::feature::Feature;
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -15,6 +14,7 @@ use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::dedup::fingerprint::Fingerprint;
 use pubsub_core::dedup::witnesses::add_witnesses;
 use pubsub_core::dedup::{Claim, KeyHash, KeyUse};
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId};
 use pubsub_core::peer::Request;
 use std::time::Duration;
@@ -59,7 +59,8 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Claim> {
         cx.may_publish(topic.name.as_str())?;
-        self.require_level(Feature::Deduplication, "Idempotency-Key").await?;
+        self.require_level(Feature::Deduplication, "Idempotency-Key")
+            .await?;
 
         let key = KeyHash::new(topic.id, cx.principal.tenant().as_deref(), key);
         let mut fingerprint = Fingerprint::new(key);

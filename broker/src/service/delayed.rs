@@ -4,7 +4,6 @@
 mod leader;
 pub(crate) mod read;
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
@@ -13,15 +12,16 @@ use crate::service::topics::Topic;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use leader::{TASK_WAIT, no_leader, unconfirmed};
+use pubsub_core::delay::Cancelled;
 use pubsub_core::delay::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
-use pubsub_core::delay::{Cancelled};
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
 use pubsub_core::peer::Request;
+use pubsub_core::peer::link::read_head;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, Record};
-use pubsub_core::wire::error::{ProblemCode, Problem};
-use pubsub_core::peer::link::read_head;
+use pubsub_core::wire::error::{Problem, ProblemCode};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::ops::Range;

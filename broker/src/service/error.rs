@@ -8,7 +8,7 @@ use pubsub_core::control::Refusal;
 use pubsub_core::group::GroupError;
 use pubsub_core::ids::{BrokerId, InvalidName, Offset};
 use pubsub_core::partition::AppendError;
-use pubsub_core::wire::error::{Detail, ProblemCode, FieldError, Problem};
+use pubsub_core::wire::error::{Detail, FieldError, Problem, ProblemCode};
 
 /// The error of a failed request, ready to be sent as a response. It is boxed because its size
 /// would otherwise also enlarge every successful `Result`.
@@ -267,7 +267,9 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
             error
         }
         Refusal::LeadersMoved { .. } | Refusal::NotYet { .. } => unavailable(text),
-        Refusal::Overloaded => ServiceError::new(ProblemCode::Overloaded, text).retry_after_ms(1_000),
+        Refusal::Overloaded => {
+            ServiceError::new(ProblemCode::Overloaded, text).retry_after_ms(1_000)
+        }
         Refusal::TopicNotFound { name } => topic_not_found(name.as_str()),
         Refusal::BrokerNotFound { broker } => {
             let detail = format!(
@@ -315,9 +317,10 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             ServiceError::new(ProblemCode::OutcomeUnknown, detail)
         }
         GroupError::NotFound => ServiceError::new(ProblemCode::GroupNotFound, text),
-        GroupError::NotEmpty => {
-            ServiceError::new(ProblemCode::GroupNotEmpty, format!("{text}; stop them first"))
-        }
+        GroupError::NotEmpty => ServiceError::new(
+            ProblemCode::GroupNotEmpty,
+            format!("{text}; stop them first"),
+        ),
         GroupError::ConsumerRequired => consumer_required(),
         GroupError::Polls
         | GroupError::Works

@@ -1,9 +1,9 @@
 //! Features that must wait until every broker supports them.
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::control::image::Image;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -18,9 +18,8 @@ impl Service {
     /// Returns whether the level is reached.
     pub(crate) async fn await_level(&self, feature: Feature, deadline: Instant) -> bool {
         if !self.reaches(feature) {
-            let is_decided = |image: &Image| {
-                image.has(feature) || older_broker(image, feature).is_some()
-            };
+            let is_decided =
+                |image: &Image| image.has(feature) || older_broker(image, feature).is_some();
             // Box this future. Otherwise it would enlarge the future of every publish, although
             // publishes almost never wait here.
             Box::pin(self.image_where(deadline.min(Instant::now() + LEVEL_WAIT), is_decided)).await;
@@ -32,7 +31,11 @@ impl Service {
     ///
     /// # Errors
     /// `UNSUPPORTED`, with a message that names the feature.
-    pub(crate) async fn require_level(&self, feature: Feature, description: &str) -> ServiceResult<()> {
+    pub(crate) async fn require_level(
+        &self,
+        feature: Feature,
+        description: &str,
+    ) -> ServiceResult<()> {
         if self.await_level(feature, Instant::now() + LEVEL_WAIT).await {
             return Ok(());
         }

@@ -3,7 +3,6 @@
 //! A key can be in any partition, so each leader is asked to locate its newest record of the key.
 //! Only the newest of those is then read, so no memory is reserved while waiting for the leaders.
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
@@ -12,13 +11,14 @@ use crate::service::topics::Topic;
 use crate::store::{IndexError, StoreError};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicPartition};
 use pubsub_core::lookup::{Located, check_key};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, FRAME_BYTES, HEADER_BYTES};
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,8 @@ impl Service {
         cx.may_consume(name, None)?;
         check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
         let mut topic = self.compacted_topic(cx, name).await?;
-        self.require_level(Feature::KeyLookup, "key lookups").await?;
+        self.require_level(Feature::KeyLookup, "key lookups")
+            .await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
         let (key, until) = (Arc::<[u8]>::from(key), Instant::now() + RETRY_FOR);

@@ -7,7 +7,6 @@ mod subscribers;
 
 pub(crate) use subscribers::whole_names;
 
-use pubsub_core::feature::Feature;
 use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
@@ -15,6 +14,7 @@ use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::classic::{
     Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed,
 };

@@ -6,9 +6,9 @@ use crate::service::error::{ServiceError, ServiceResult, unanswered_read, unansw
 use bytes::Bytes;
 use pubsub_core::delay::listing::DelayedQuery;
 use pubsub_core::ids::BrokerId;
+use pubsub_core::peer::link::{Kind, read_head, write_head};
 use pubsub_core::peer::{Fetch, Request};
 use pubsub_core::wire::error::Problem;
-use pubsub_core::peer::link::{Kind, read_head, write_head};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 

@@ -14,9 +14,9 @@ use futures::future::BoxFuture;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended};
+use pubsub_core::peer::link::AppendRequest;
 use pubsub_core::record::Batch;
 use pubsub_core::wire::error::{Detail, ProblemCode};
-use pubsub_core::peer::link::AppendRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 

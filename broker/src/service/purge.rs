@@ -1,7 +1,5 @@
 //! Deleting the oldest records of partitions on request.
 
-use pubsub_core::control::kafka_settings;
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, past_the_end, refusal, unavailable};
@@ -9,6 +7,8 @@ use crate::service::topics::Topic;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::control::check_owner;
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
@@ -107,10 +107,7 @@ impl Service {
             // Errors are ignored: if a coordinator does not respond, its queues notice the deletion
             // on their next scan.
             let _ = self
-                .group(
-                    requests::purged(id, log_starts),
-                    Instant::now() + PEER_WAIT,
-                )
+                .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
                 .await;
         }
         match errors

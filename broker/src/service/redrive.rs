@@ -5,13 +5,13 @@ pub(crate) mod list;
 mod publish;
 mod source;
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use cursor::Position;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Letter, Marks, Plan, TooManyRanges};
 use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, Offset};

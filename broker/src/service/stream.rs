@@ -19,7 +19,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{GROUP_SESSION_MS, PUBLISH_TIMEOUT_MS_DEFAULT};
 use pubsub_core::peer::Start;
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

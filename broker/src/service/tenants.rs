@@ -5,7 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::{Action, What, quoted};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tenants::{Members, Tenant, TenantDescription};
 
 impl Service {

@@ -5,17 +5,19 @@ mod admin;
 mod incomplete;
 mod producers;
 
-use pubsub_core::feature::Feature;
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceResult;
 use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
+use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::kafka::Annotation;
 use pubsub_core::group::requests::{self, Request};
-use pubsub_core::group::transactions::{InTransaction, Participants, TransactionError, TransactionalId};
+use pubsub_core::group::transactions::{
+    InTransaction, Participants, TransactionError, TransactionalId,
+};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::Role;
 use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -65,7 +67,10 @@ impl Service {
         if !is_enabled {
             // Log the cause, because clients retry without showing it.
             LOGGED.call_once(|| {
-                tracing::warn!(needs_feature_level = Feature::Transactions.level(), "{NOT_ENABLED}")
+                tracing::warn!(
+                    needs_feature_level = Feature::Transactions.level(),
+                    "{NOT_ENABLED}"
+                )
             });
         }
         is_enabled

@@ -5,10 +5,10 @@
 //! compaction retained. This bounds the work per record, and keeps a log at most twice as long as
 //! necessary.
 
-use pubsub_core::control::kafka_settings;
-use pubsub_core::feature::Feature;
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
+use pubsub_core::control::kafka_settings;
+use pubsub_core::feature::Feature;
 
 use pubsub_core::compaction::{Compaction, Fate, Newest, Timing};
 use pubsub_core::control::image::Image;

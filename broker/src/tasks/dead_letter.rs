@@ -1,7 +1,6 @@
 //! Dead-lettering. A permanently failed record is copied to its dead-letter topic, with the reason,
 //! before it counts as acknowledged.
 
-use pubsub_core::feature::Feature;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::DeadLetterJob;
 use crate::service::Service;
@@ -13,6 +12,7 @@ use crate::service::topics::Topic;
 use crate::tasks::repair::stored_at;
 use futures::StreamExt;
 use pubsub_core::access::DEAD_LETTERS;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::work::dead_letters::{
     ATTEMPTS_HEADER, COMPACTED_HEADER, DESTINATION_HEADER, GROUP_HEADER, ID_HEADER, OFFSET_HEADER,
     PARTITION_HEADER, PUBLISHED_HEADER, REASON_HEADER, TOPIC_HEADER, is_dead_letter_in,

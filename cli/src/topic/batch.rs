@@ -64,9 +64,7 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
         ..Guard::default()
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let created = admin
-        .ensure_topics(&declared.topics, &guard)
-        .await?;
+    let created = admin.ensure_topics(&declared.topics, &guard).await?;
     args.output.print(&created, results_table);
 
     let refused = created

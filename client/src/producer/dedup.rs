@@ -6,7 +6,7 @@ use crate::record::{Bodies, NewRecord};
 use crate::spans::Span;
 use crate::transport::{Answer, CallError, Effect, Request};
 use pubsub_api::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
-use pubsub_api::wire::error::{Detail, ProblemCode, Problem};
+use pubsub_api::wire::error::{Detail, Problem, ProblemCode};
 use reqwest::header::HeaderValue;
 use std::str::FromStr;
 use std::time::Duration;

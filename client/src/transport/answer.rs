@@ -1,7 +1,7 @@
 //! Reads response bodies up to a size limit, and parses error responses.
 
 use bytes::{Bytes, BytesMut};
-use pubsub_api::wire::error::{ProblemCode, Problem};
+use pubsub_api::wire::error::{Problem, ProblemCode};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 

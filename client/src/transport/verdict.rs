@@ -1,6 +1,6 @@
 //! Classifies failed attempts, which determines whether a request is retried.
 
-use pubsub_api::wire::error::{ProblemCode, Problem};
+use pubsub_api::wire::error::{Problem, ProblemCode};
 use reqwest::StatusCode;
 use std::time::Duration;
 
@@ -50,7 +50,9 @@ pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
         (429, _) => Verdict::SlowDown { at_least },
         // Another broker may accept the request. This one may be a former leader that has not yet
         // noticed its replacement, and lacks the records that the new leader accepted.
-        (409, _) if problem.code() == ProblemCode::OutOfOrder => Verdict::NotHere(Box::new(problem)),
+        (409, _) if problem.code() == ProblemCode::OutOfOrder => {
+            Verdict::NotHere(Box::new(problem))
+        }
         (503 | 421 | 425, _) | (502 | 504, Some(false)) => Verdict::Again { at_least },
         (507, _) | (500.., Some(false)) => Verdict::No(Box::new(problem)),
         (500.., None) => Verdict::Unknown,

@@ -1,8 +1,8 @@
 //! A caller's permissions, derived from its grants, its tenants and whether it is an administrator.
 
 use crate::access::{
-    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, What, fits,
-    source_topic, subjects_fault,
+    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, What, fits, source_topic,
+    subjects_fault,
 };
 use crate::control::image::Tenants;
 use crate::wire::tenants::Tenant;
@@ -260,10 +260,10 @@ fn membership(tenant: &Tenant) -> GrantSpec {
     let names = vec![format!("{}*", tenant.prefix)];
     let allow = Permission::ALL.iter().copied().collect();
     let mut grant = GrantSpec::default();
-grant.topics = names.clone();
-grant.groups = names;
-grant.allow = allow;
-grant
+    grant.topics = names.clone();
+    grant.groups = names;
+    grant.allow = allow;
+    grant
 }
 
 /// Splits the administrator entries into service accounts, users and user groups.

@@ -7,7 +7,8 @@ use crate::record::{Batch, BatchBuilder, Producer, Record};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pubsub_api::backup::{
-    DelayedBatch, DelayedDelivery, DelayedImport, DelayedPage, ImportError, cursor, cursor_after, imported_batch,
+    DelayedBatch, DelayedDelivery, DelayedImport, DelayedPage, ImportError, cursor, cursor_after,
+    imported_batch,
 };
 use sha2::{Digest, Sha256};
 
@@ -55,9 +56,8 @@ pub fn delayed_page(
             }
             Entry::Done(offsets) => {
                 let stored = Stored::of(&record);
-                page.deliveries.extend(
-                    stored.and_then(|it| delivery(it.topic, &offsets, Some(it.offset))),
-                );
+                page.deliveries
+                    .extend(stored.and_then(|it| delivery(it.topic, &offsets, Some(it.offset))));
                 offsets
             }
             Entry::Other => Vec::new(),

@@ -138,7 +138,11 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
     assert_eq!(page.next, Some(cursor(2, 13)));
     assert_eq!(
         page.deliveries,
-        [DelayedDelivery::new("t".into(), vec![cursor(2, 3)], Some(8))]
+        [DelayedDelivery::new(
+            "t".into(),
+            vec![cursor(2, 3)],
+            Some(8)
+        )]
     );
     assert_eq!(
         delayed_page(2, &log, 2..13, |_| None).next,

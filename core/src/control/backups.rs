@@ -1,10 +1,10 @@
 //! Records the time of the last scheduled backup. Brokers export this time as a metric, for
 //! alerting.
 
-use crate::feature::Feature;
 use super::Refusal;
 use super::change::Change;
 use super::image::{Image, Op};
+use crate::feature::Feature;
 use crate::ids::TopicId;
 
 /// Returns the operation that records a backup. The new time replaces the stored one even if it is

@@ -9,8 +9,8 @@ use super::machine::Control;
 use super::state::{Bootstrap, Membership, Role};
 use crate::Mono;
 use crate::ids::BrokerId;
-use crate::rules::Weakening;
 use crate::peer::messages::Message;
+use crate::rules::Weakening;
 
 /// Why a founder with an empty volume does not create a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,8 +6,8 @@ use super::machine::{Control, founders};
 use super::state::{Answer, Claim, Probe, Role};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, StorageId, Voter};
-use crate::rules::Weakening;
 use crate::peer::messages::{Heard, Message};
+use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Control {

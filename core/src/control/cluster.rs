@@ -16,8 +16,8 @@ use crate::Mono;
 use crate::ids::{
     At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition,
 };
-use crate::rules::Rules;
 use crate::peer::messages::Message;
+use crate::rules::Rules;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::Mono;
 use crate::ids::{At, BrokerId, RunId, TopicId};
-use crate::rules::Weakening;
 use crate::peer::messages::Message;
+use crate::rules::Weakening;
 use std::collections::BTreeSet;
 
 /// The maximum number of versions by which a broker's metadata may lag if leadership is to be

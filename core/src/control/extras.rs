@@ -2,16 +2,16 @@
 //! only Kafka clients can request, and three settings that 0.3.0 expects here. A new setting belongs
 //! in the patch, not here.
 
-use crate::control::settings::settled;
-use crate::feature::Feature;
+use super::Refusal;
 use super::change::invalid;
 use super::image::{Image, TopicConfig};
 use super::kafka_settings::{self, Edit};
-use super::{Refusal};
+use crate::control::settings::settled;
+use crate::feature::Feature;
 use crate::ids::{BrokerId, TopicId, TopicName};
 use crate::limits::DEDUP_WINDOW_MS_MAX;
 use crate::peer::{Change, TopicChange};
-use crate::wire::admin::{TopicCreation, Partitioner, TopicPatch};
+use crate::wire::admin::{Partitioner, TopicCreation, TopicPatch};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -111,25 +111,33 @@ impl Change {
             TopicChange::Create { request, .. } => {
                 let mut settings = request.settings();
                 let extras = Extras::from_settings(&mut settings);
-                *request = TopicCreation::new(&request.name, settings).with_owner_id(request.owner_id);
+                *request =
+                    TopicCreation::new(&request.name, settings).with_owner_id(request.owner_id);
                 extras
             }
             TopicChange::Alter { settings, .. } => Extras::from_settings(settings),
             _ => Extras::default(),
         };
-        Self::Topic { name, owner_uid, change: Box::new(change), extras }
+        Self::Topic {
+            name,
+            owner_uid,
+            change: Box::new(change),
+            extras,
+        }
     }
 
     /// Adds the extras of a Kafka request to a change of a topic that has none.
     #[must_use]
     pub fn with(mut self, added: Extras) -> Self {
         if let Self::Topic { extras, .. } = &mut self {
-            assert!(extras.is_empty(), "the settings of the change would be lost");
+            assert!(
+                extras.is_empty(),
+                "the settings of the change would be lost"
+            );
             *extras = added;
         }
         self
     }
-
 }
 
 #[cfg(test)]
@@ -154,7 +162,9 @@ mod tests {
     }
 
     fn create(image: &Image, extras: Extras) -> Result<Arc<TopicEntry>, Refusal> {
-        let settings = TopicPatch::default().with_partitions(Some(2)).with_replication_factor(Some(2));
+        let settings = TopicPatch::default()
+            .with_partitions(Some(2))
+            .with_replication_factor(Some(2));
         let name = TopicName::try_from("a").unwrap();
         let wanted = Box::new(Command::CreateTopic {
             name,
@@ -221,7 +231,9 @@ mod tests {
             feature_level: Feature::TopicExtras.level(),
             ..fixture::image(3)
         };
-        let fields = TopicPatch::default().with_compact(Some(true)).with_retention_ms(Some(Some(100)));
+        let fields = TopicPatch::default()
+            .with_compact(Some(true))
+            .with_retention_ms(Some(Some(100)));
         let applied = |setting| set(&[setting]).apply(&image, &fields, settled(&fields, None, 3));
         for agreeing in [
             ("retention.ms", "100"),

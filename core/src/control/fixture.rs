@@ -5,8 +5,8 @@ use crate::ids::{
     At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, RunId,
     StorageId, TopicId, TopicName, Voter,
 };
-use crate::wire::admin::TopicPatch;
 use crate::peer::messages::AlterIsr;
+use crate::wire::admin::TopicPatch;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -70,7 +70,9 @@ pub(super) fn image(count: u32) -> Image {
 
 pub(super) fn settings(partitions: u32, like: &TopicConfig) -> TopicPatch {
     let owner = like.owner.clone().map(Some);
-    TopicPatch::like(like).with_partitions(Some(partitions)).with_owner(owner)
+    TopicPatch::like(like)
+        .with_partitions(Some(partitions))
+        .with_owner(owner)
 }
 
 pub(super) fn config(replication_factor: u32, min_isr: u32) -> TopicConfig {

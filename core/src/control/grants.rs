@@ -1,11 +1,11 @@
 //! Changes to grants and service account keys.
 
-use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, invalid};
 use super::image::{Image, Op};
 use crate::access::accounts::{ACCOUNT_KEYS_BYTES_MAX, AccountKeys};
 use crate::access::{self, GRANTS_MAX, GrantSpec};
+use crate::feature::Feature;
 use crate::ids::TopicId;
 use serde::Deserialize;
 use serde_json::Value;
@@ -37,7 +37,12 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
     if image.grants.get(name) == grant {
         return Ok(change(vec![]));
     }
-    check_level(image, grant.map_or(Feature::Grants, access::required_feature).level())?;
+    check_level(
+        image,
+        grant
+            .map_or(Feature::Grants, access::required_feature)
+            .level(),
+    )?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
     if name.is_empty() || name.len() > 300 || !name.bytes().all(plain) {
         return Err(invalid(format!(
@@ -88,7 +93,7 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::access::{Permission};
+    use crate::access::Permission;
     use crate::control::fixture::{self, done};
 
     #[test]
@@ -96,9 +101,9 @@ mod tests {
         let topics = vec!["a".to_owned()];
         let accounts = vec!["n/a".to_owned()];
         let mut grant = GrantSpec::default();
-grant.topics = topics;
-grant.service_accounts = accounts;
-grant.allow = [Permission::Read].into();
+        grant.topics = topics;
+        grant.service_accounts = accounts;
+        grant.allow = [Permission::Read].into();
         let mut image = fixture::image(3);
         assert!(matches!(
             set(&image, "one", Some(&grant)),
@@ -124,9 +129,9 @@ grant.allow = [Permission::Read].into();
     fn a_grant_that_older_brokers_cannot_read_waits_for_its_level() {
         let (users, topics) = (vec!["corp:alice".to_owned()], vec!["a".to_owned()]);
         let mut grant = GrantSpec::default();
-grant.users = users;
-grant.topics = topics;
-grant.allow = [Permission::Read].into();
+        grant.users = users;
+        grant.topics = topics;
+        grant.allow = [Permission::Read].into();
         let at = |feature_level| {
             set(
                 &Image {

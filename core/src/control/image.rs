@@ -17,11 +17,11 @@ pub use balancing::{Balancing, Members, RebalanceState};
 pub use broker::{BrokerEntry, BrokerState};
 pub use entries::{PartitionEntry, Placement};
 pub use pubsub_api::topic::TopicConfig;
-pub use tenants::{Tenants};
+pub use tenants::Tenants;
 pub use topics::{TopicEntry, Topics};
 
-use crate::feature::Feature;
 use crate::access::{GrantSpec, GrantSpecs};
+use crate::feature::Feature;
 use crate::ids::{
     At, BrokerId, ClusterId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicName,
     TopicPartition, Voter,
@@ -66,7 +66,6 @@ impl TryFrom<String> for ImageHash {
         Ok(Self(hash))
     }
 }
-
 
 /// The size of a deleted topic's tombstone in an image's JSON.
 const TOMBSTONE_BYTES: usize = 48;

@@ -309,7 +309,10 @@ pub fn is_only_compacted(config: &TopicConfig) -> bool {
 
 /// Returns the range of timestamps that a Kafka producer's records may have, if the topic
 /// limits it. `now_ms` is called only if there is a limit.
-pub fn allowed_timestamps(config: &TopicConfig, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
+pub fn allowed_timestamps(
+    config: &TopicConfig,
+    now_ms: impl FnOnce() -> i64,
+) -> Option<RangeInclusive<i64>> {
     let limit = |name| number(&config.kafka_settings, name).filter(|limit| *limit < i64::MAX);
     let before = limit("message.timestamp.before.max.ms");
     let after = limit("message.timestamp.after.max.ms");
@@ -325,7 +328,10 @@ pub fn allowed_timestamps(config: &TopicConfig, now_ms: impl FnOnce() -> i64) ->
 
 /// Returns when records and tombstones may be removed by compaction.
 pub fn compaction_timing(config: &TopicConfig) -> Timing {
-    let (get, default) = (|name| number(&config.kafka_settings, name), Timing::default());
+    let (get, default) = (
+        |name| number(&config.kafka_settings, name),
+        Timing::default(),
+    );
     Timing {
         tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
         lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),

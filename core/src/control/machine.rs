@@ -1,18 +1,18 @@
 //! The state machine that combines election, the metadata register, sessions and gossip, and
 //! dispatches inputs to them.
 
-use crate::feature::Feature;
 use super::gossip::{Gossip, GossipEntry};
-use super::image::{Image};
+use super::image::Image;
 use super::rebalance::BalanceMode;
 use super::state::{Bootstrap, Election, Role};
 use super::timing::Timing;
 use super::{Action, ControlConfig, Counters, Event, Hard, Input, Status, event};
 use crate::Mono;
+use crate::feature::Feature;
 use crate::health::assessment::Assessment;
 use crate::ids::{At, BrokerEpoch, BrokerId, ControllerEpoch, StorageId, Voter};
-use crate::rules::Weakening;
 use crate::peer::messages::{Message, Registration};
+use crate::rules::Weakening;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
 //! Replica placement, and the internal topics, which gain replicas as the cluster grows.
 
-use crate::feature::Feature;
+use super::Refusal;
 use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
-use super::{Refusal};
+use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
 use crate::limits::{
     DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default,

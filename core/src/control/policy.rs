@@ -11,8 +11,8 @@ use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEnt
 use super::placement::{Load, internal_topics};
 use super::{Command, Extras, Refusal, backups, drain, elect, grants, moves, tenants, topics};
 use crate::ids::{BrokerEpoch, BrokerId, PartEpoch, TopicPartition};
-use crate::rules::{Rules, Weakening};
 use crate::peer::messages::{AlterIsr, Registration};
+use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -18,11 +18,11 @@ mod trades;
 pub use plan::{Move, Plan, Sizes, plan};
 pub use report::report;
 
-use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, changed};
 use super::image::{Balancing, Image, Members, Op, PartitionEntry, Placement, RebalanceState};
 use super::moves;
+use crate::feature::Feature;
 use crate::ids::{TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};

@@ -16,8 +16,8 @@ use super::{Action, Event, Outcome, Refusal, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, Voter};
 use crate::limits::IMAGE_DELTAS_MAX;
-use crate::rules::Weakening;
 use crate::peer::messages::{ImageBody, Message};
+use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -13,8 +13,8 @@ use super::{Action, Command, Refusal, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId, Voter};
 use crate::limits::INBOX_MAX;
-use crate::rules::Weakening;
 use crate::peer::messages::{AlterIsr, Message, Registration};
+use crate::rules::Weakening;
 
 impl Leading {
     /// Extends all sessions after this process was paused, so that brokers have time to respond.

@@ -19,7 +19,8 @@ pub(super) fn settled(
     // A `min_isr` that has its default value follows the replication factor. Otherwise a topic
     // reduced from three replicas to two would keep a `min_isr` of 2, and reject writes during
     // every restart.
-    let customized = before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
+    let customized =
+        before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
     let min_isr = settings
         .min_isr
         .or(customized.map(|before| before.min_isr))

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, RunId, Start, StorageId};
-use crate::rules::Rules;
 use crate::peer::messages::{ImageBody, Message, Registration};
+use crate::rules::Rules;
 use std::sync::Arc;
 use uuid::Uuid;
 

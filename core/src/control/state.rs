@@ -8,8 +8,8 @@ use super::timing::Timing;
 use super::{Command, Event, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicPartition};
-use crate::peer::notice::Decline;
 use crate::peer::messages::{AlterIsr, Registration};
+use crate::peer::notice::Decline;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

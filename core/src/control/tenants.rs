@@ -1,10 +1,10 @@
 //! Changes to tenants, and enforcement of their partition quota.
 
-use crate::feature::Feature;
 use super::Refusal;
 use super::change::{Change, conflict, invalid};
 use super::image::{Image, Op};
 use crate::access::{quoted, source_topic, subjects_fault};
+use crate::feature::Feature;
 use crate::ids::TopicId;
 use crate::wire::tenants::{Members, Quotas, Tenant};
 use uuid::Uuid;
@@ -200,13 +200,13 @@ mod tests {
 
     fn tenant(prefix: &str, partitions: Option<u64>) -> Tenant {
         let mut tenant = Tenant::default();
-tenant.prefix = prefix.to_owned();
-tenant.quotas = {
-let mut quotas = Quotas::default();
-quotas.partitions = partitions;
-quotas
-};
-tenant
+        tenant.prefix = prefix.to_owned();
+        tenant.quotas = {
+            let mut quotas = Quotas::default();
+            quotas.partitions = partitions;
+            quotas
+        };
+        tenant
     }
 
     fn with(image: &Image, name: &str, tenant: &Tenant) -> Result<Image, Refusal> {
@@ -268,40 +268,31 @@ tenant
             assert!(refusal("a", tenant(prefix, None)).contains("tenant prefix"));
         }
         let mut quotas = Quotas::default();
-quotas.connections = Some(0);
+        quotas.connections = Some(0);
         assert!(
-            refusal(
-                "a",
-                {
-let mut tenant = Tenant::default();
-tenant.quotas = quotas;
-tenant
-}
-            )
+            refusal("a", {
+                let mut tenant = Tenant::default();
+                tenant.quotas = quotas;
+                tenant
+            })
             .contains("connections")
         );
         let mut members = Members::default();
-members.service_accounts = vec!["worker".to_owned()];
+        members.service_accounts = vec!["worker".to_owned()];
         assert!(
-            refusal(
-                "a",
-                {
-let mut tenant = Tenant::default();
-tenant.members = members;
-tenant
-}
-            )
+            refusal("a", {
+                let mut tenant = Tenant::default();
+                tenant.members = members;
+                tenant
+            })
             .contains("namespace/name")
         );
         assert!(
-            refusal(
-                "a",
-                {
-let mut tenant = Tenant::default();
-tenant.owner = Some("x".repeat(513));
-tenant
-}
-            )
+            refusal("a", {
+                let mut tenant = Tenant::default();
+                tenant.owner = Some("x".repeat(513));
+                tenant
+            })
             .contains("owner")
         );
     }
@@ -346,13 +337,13 @@ tenant
         );
         let service_accounts = vec![format!("n/{}", "x".repeat(290)); 200];
         let mut members = Members::default();
-members.service_accounts = service_accounts;
+        members.service_accounts = service_accounts;
         assert!(
             full_at(&{
-let mut tenant = Tenant::default();
-tenant.members = members;
-tenant
-})
+                let mut tenant = Tenant::default();
+                tenant.members = members;
+                tenant
+            })
             .1
             .contains("fewer members")
         );

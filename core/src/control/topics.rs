@@ -4,8 +4,6 @@
 //! `uid` field distinguishes two programs that claim the same topic. All checks use the image that
 //! the change is committed to, so no other change can intervene.
 
-use crate::control::settings::settled;
-use crate::feature::Feature;
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
 use super::image::{Image, Op, TopicConfig, TopicEntry};
@@ -13,6 +11,8 @@ use super::moves;
 use super::placement::Load;
 use super::tenants::check_partition_quota;
 use super::{Extras, Refusal};
+use crate::control::settings::settled;
+use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
 use crate::limits::{
     LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX,
@@ -397,7 +397,7 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
         let detail = format!(
             "max_record_bytes cannot exceed {RECORD_BYTES_MAX} until the cluster enables newer features (feature \
              level {}), about ten minutes after all brokers are upgraded",
-Feature::LargeRecords.level()
+            Feature::LargeRecords.level()
         );
         return Err(Refusal::NotYet { detail });
     }
@@ -449,7 +449,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::control::fixture::done;
-    use crate::control::image::{BrokerState};
+    use crate::control::image::BrokerState;
     use crate::control::policy::command;
     use crate::control::{Command, fixture};
     use serde_json::json;
@@ -463,7 +463,10 @@ mod tests {
     fn create(owner: Option<Value>, partitions: u32, take_ownership: bool) -> Command {
         // Each request has its own topic id.
         static WISHES: AtomicU64 = AtomicU64::new(100);
-        let settings = TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(1)).with_owner(owner.map(Some));
+        let settings = TopicPatch::default()
+            .with_partitions(Some(partitions))
+            .with_replication_factor(Some(1))
+            .with_owner(owner.map(Some));
         let id = TopicId(Uuid::from_u128(
             WISHES.fetch_add(1, Ordering::Relaxed).into(),
         ));
@@ -481,7 +484,9 @@ mod tests {
         owner_uid: Option<&str>,
         take_ownership: bool,
     ) -> Command {
-        let change = TopicPatch::default().with_retention_ms(Some(Some(7))).with_owner(owner);
+        let change = TopicPatch::default()
+            .with_retention_ms(Some(Some(7)))
+            .with_owner(owner);
         let owner_uid = owner_uid.map(str::to_owned);
         Command::AlterTopic {
             name: name(),
@@ -760,7 +765,10 @@ mod tests {
 
     #[test]
     fn a_topic_records_that_it_has_grown_only_once_every_broker_can_store_that() {
-        for (feature_level, grown) in [(Feature::GrownTopics.level() - 1, false), (Feature::GrownTopics.level(), true)] {
+        for (feature_level, grown) in [
+            (Feature::GrownTopics.level() - 1, false),
+            (Feature::GrownTopics.level(), true),
+        ] {
             let image = Image {
                 feature_level,
                 ..of_one()

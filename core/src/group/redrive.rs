@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;
 
-
 /// Identifies the ledger that tracks the dead letters of one queue in one dead-letter topic.
 ///
 /// Dead letters refer to their queue's topic by name, and remain after that topic is deleted. So a

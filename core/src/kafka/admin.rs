@@ -111,12 +111,14 @@ impl NewTopic<'_> {
                 format!("the {what} is {given}: use 1 to {max}, or -1 for the default"),
             )),
         };
-        let request = TopicCreation::named(self.name.to_owned()).with_replication_factor(count(
+        let request = TopicCreation::named(self.name.to_owned())
+            .with_replication_factor(count(
                 factor,
                 REPLICATION_FACTOR_MAX,
                 Code::InvalidReplicationFactor,
                 "replication factor",
-            )?).with_partitions(count(
+            )?)
+            .with_partitions(count(
                 partitions,
                 PARTITIONS_MAX,
                 Code::InvalidPartitions,

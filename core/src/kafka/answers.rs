@@ -1,9 +1,9 @@
 //! Encoders for responses. `v` is the request's version, which determines the fields that are
 //! written.
 
-use crate::feature::Feature;
 use super::codec::Writer;
 use super::{Api, Code};
+use crate::feature::Feature;
 use crate::ids::Offset;
 use crate::isolation::Aborted;
 use bytes::Bytes;

@@ -6,9 +6,9 @@ use super::replica::{Completeness, Duty};
 use super::{Action, Replicas, RequestId, WriteId};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
+use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
-use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use std::borrow::Cow;
 
 /// What must be done to a log before an item's batches can be appended.

@@ -8,8 +8,8 @@ use super::{Action, Replicas};
 use crate::Mono;
 use crate::health::assessment::Assessment;
 use crate::ids::{BrokerEpoch, BrokerId, TopicPartition};
-use crate::rules::Weakening;
 use crate::peer::messages::AlterIsr;
+use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Replicas {

@@ -11,9 +11,9 @@ use super::{Action, Replicas};
 use crate::Mono;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
+use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use crate::record::Batch;
 use crate::rules::Weakening;
-use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The link to one broker.

@@ -5,9 +5,9 @@ use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::health::assessment::Assessment;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use crate::peer::messages::{AlterIsr, ReplicateReply, ReplicateRequest};
 use crate::peer::notice::{Compare, Notice};
 use crate::record::Batch;
-use crate::peer::messages::{AlterIsr, ReplicateReply, ReplicateRequest};
 use std::sync::Arc;
 
 /// An input to the replicas' state machine.

@@ -12,8 +12,8 @@ use crate::limits::LINK_BODY_BYTES_MAX;
 use crate::partition::Acks;
 use crate::record::{Batch, BatchError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 /// The type of a request. A response has the same kind as its request.

@@ -1,13 +1,12 @@
 //! One-way messages between brokers, carried by `POST /internal/notices`. They may be lost,
 //! repeated or reordered.
 
-use crate::feature::Feature;
 use crate::control::image::Image;
+use crate::feature::Feature;
 use crate::health::report::Report;
 use crate::ids::{BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, TopicPartition};
 use crate::partition::summary::LogSummary;
 use serde::{Deserialize, Serialize};
-
 
 /// The body of a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -9,8 +9,8 @@
 
 use crate::ids::{BrokerEpoch, LeaderEpoch, TopicId, TopicPartition};
 use crate::limits::{REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
-use crate::record::{Batch, BatchError};
 use crate::peer::messages::{ReplicateItem, ReplicateRequest};
+use crate::record::{Batch, BatchError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 

@@ -15,15 +15,15 @@ const SEEDS: u64 = 24;
 
 fn tenants(quotas: Quotas) -> Arc<Tenants> {
     let mut tenant = Tenant::default();
-tenant.prefix = "a.".into();
-tenant.quotas = quotas;
+    tenant.prefix = "a.".into();
+    tenant.quotas = quotas;
     Arc::new(BTreeMap::from([(A.to_owned(), tenant)]).into())
 }
 
 fn rate(limit: u64) -> Quotas {
     let mut quotas = Quotas::default();
-quotas.publish_bytes_per_second = Some(limit);
-quotas
+    quotas.publish_bytes_per_second = Some(limit);
+    quotas
 }
 
 fn ledger(now: Mono, quotas: Quotas) -> Ledger {
@@ -126,8 +126,8 @@ fn only_the_growth_between_two_reports_is_debited() {
 #[test]
 fn stored_bytes_and_connections_add_up_until_a_report_is_too_old() {
     let mut quotas = Quotas::default();
-quotas.stored_bytes = Some(100);
-quotas.connections = Some(3);
+    quotas.stored_bytes = Some(100);
+    quotas.connections = Some(3);
     let (mut here, mut there) = (ledger(0, quotas), ledger(0, quotas));
     here.measure(0, |_| (40, 1));
     there.measure(0, |_| (60, 2));
@@ -156,14 +156,11 @@ quotas.connections = Some(3);
 
 #[test]
 fn dead_letters_are_admitted_below_twice_the_stored_bytes() {
-    let mut ledger = ledger(
-        0,
-        {
-let mut quotas = Quotas::default();
-quotas.stored_bytes = Some(100);
-quotas
-},
-    );
+    let mut ledger = ledger(0, {
+        let mut quotas = Quotas::default();
+        quotas.stored_bytes = Some(100);
+        quotas
+    });
     for (stored, is_admitted) in [(100, true), (199, true), (200, false), (0, true)] {
         ledger.measure(0, |_| (stored, 0));
         assert_eq!(ledger.check_dead_letter(A).is_ok(), is_admitted, "{stored}");

@@ -5,9 +5,7 @@ use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use pubsub_core::amount;
 use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
-use pubsub_core::wire::admin::{
-    TopicCreation, Partitioner, TopicDescription, TopicPatch,
-};
+use pubsub_core::wire::admin::{Partitioner, TopicCreation, TopicDescription, TopicPatch};
 use serde_json::Value;
 use std::fmt;
 
@@ -171,7 +169,17 @@ impl Desired {
 
     /// Returns the request that creates the topic.
     pub fn creation(&self, name: &str, owner: Value) -> TopicCreation {
-        let settings = TopicPatch::default().with_partitions(Some(self.partitions)).with_replication_factor(self.replication_factor).with_min_isr(self.min_isr).with_retention_ms(Some(self.retention_ms)).with_retention_bytes(Some(self.retention_bytes)).with_max_record_bytes(Some(self.max_record_bytes)).with_compression(Some(self.compression)).with_compact(self.compact.then_some(true)).with_unclean_election(self.unclean_election.then_some(true)).with_owner(Some(Some(owner)));
+        let settings = TopicPatch::default()
+            .with_partitions(Some(self.partitions))
+            .with_replication_factor(self.replication_factor)
+            .with_min_isr(self.min_isr)
+            .with_retention_ms(Some(self.retention_ms))
+            .with_retention_bytes(Some(self.retention_bytes))
+            .with_max_record_bytes(Some(self.max_record_bytes))
+            .with_compression(Some(self.compression))
+            .with_compact(self.compact.then_some(true))
+            .with_unclean_election(self.unclean_election.then_some(true))
+            .with_owner(Some(Some(owner)));
         TopicCreation::new(name, settings)
     }
 
@@ -286,7 +294,19 @@ impl Desired {
             found.and_then(|difference| difference.declared.parse().ok())
         });
 
-        TopicPatch::default().with_partitions(differs("partitions").then_some(self.partitions)).with_replication_factor(factor).with_min_isr(min_isr).with_retention_ms(differs("retention.duration").then_some(self.retention_ms)).with_retention_bytes(differs("retention.bytesPerPartition").then_some(self.retention_bytes)).with_compact(differs("cleanupPolicy").then_some(self.compact)).with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes)).with_compression(differs("compression").then_some(self.compression)).with_unclean_election(differs("uncleanElection").then_some(self.unclean_election)).with_owner(Some(Some(owner)))
+        TopicPatch::default()
+            .with_partitions(differs("partitions").then_some(self.partitions))
+            .with_replication_factor(factor)
+            .with_min_isr(min_isr)
+            .with_retention_ms(differs("retention.duration").then_some(self.retention_ms))
+            .with_retention_bytes(
+                differs("retention.bytesPerPartition").then_some(self.retention_bytes),
+            )
+            .with_compact(differs("cleanupPolicy").then_some(self.compact))
+            .with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes))
+            .with_compression(differs("compression").then_some(self.compression))
+            .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
+            .with_owner(Some(Some(owner)))
     }
 }
 

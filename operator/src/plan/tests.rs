@@ -111,15 +111,13 @@ fn every_setting_that_differs_is_put_right_and_no_other_is_touched() {
     let mut fewer = settled();
     fewer.topic.as_mut().unwrap().partition_count = 2;
     let cases: Vec<Case> = vec![
-        (
-            "partitions",
-            fewer,
-            base().with_partitions(Some(3)),
-        ),
+        ("partitions", fewer, base().with_partitions(Some(3))),
         (
             "replicationFactor",
             with_config(|config| config.replication_factor = 2),
-            base().with_replication_factor(Some(3)).with_min_isr(Some(2)),
+            base()
+                .with_replication_factor(Some(3))
+                .with_min_isr(Some(2)),
         ),
         (
             "minInSyncReplicas",

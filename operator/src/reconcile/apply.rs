@@ -6,7 +6,7 @@ use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::admin::TopicCreation;
-use pubsub_core::wire::error::{ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use tracing::{info, warn};
 
 impl Pass<'_> {
@@ -77,12 +77,10 @@ impl Pass<'_> {
             .clone()
             .with_partitioner(options.partitioner)
             .with_dedup_window_ms(options.dedup_window_ms);
-        let sent = self.context.brokers.alter(
-            &self.name,
-            &patch,
-            &self.me.uid,
-            change.take_ownership,
-        );
+        let sent =
+            self.context
+                .brokers
+                .alter(&self.name, &patch, &self.me.uid, change.take_ownership);
         let altered = match sent.await {
             Ok(altered) => altered,
             Err(error) => return Some(self.refused(&error)),

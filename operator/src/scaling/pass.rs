@@ -276,7 +276,9 @@ impl Pass<'_> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),
             Ok(_) => anyhow::bail!("broker {id} is not drained after all"),
-            Err(error) if may_be_unknown && error.problem_code() == Some(ProblemCode::UnknownBroker) => {
+            Err(error)
+                if may_be_unknown && error.problem_code() == Some(ProblemCode::UnknownBroker) =>
+            {
                 Ok(())
             }
             Err(error) => {

@@ -87,7 +87,9 @@ fn resized(world: &mut World, min_isr: u32) -> TopicPatch {
     // If the request omits `min_isr` and the topic has the default `min_isr`, that value changes
     // along with the replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
-    TopicPatch::default().with_replication_factor(replication_factor).with_min_isr(min_isr)
+    TopicPatch::default()
+        .with_replication_factor(replication_factor)
+        .with_min_isr(min_isr)
 }
 
 /// Returns between `least` and three distinct brokers, in random order.

@@ -296,7 +296,10 @@ impl World {
         Command::CreateTopic {
             name: TopicName::try_from(name).expect("scripts use valid names"),
             id: TopicId(self.rng.uuid()),
-            settings: TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(replication_factor)).with_min_isr(Some(min_isr)),
+            settings: TopicPatch::default()
+                .with_partitions(Some(partitions))
+                .with_replication_factor(Some(replication_factor))
+                .with_min_isr(Some(min_isr)),
             leader: None,
             take_ownership: false,
         }

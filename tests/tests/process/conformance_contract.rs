@@ -388,7 +388,10 @@ impl World {
             content,
         };
         let mut cases = vec![case("VALIDATION_FAILED", "?nonsense=1", Content::default())];
-        if operation.errors().contains(&(413, ProblemCode::BodyTooLarge)) {
+        if operation
+            .errors()
+            .contains(&(413, ProblemCode::BodyTooLarge))
+        {
             let content = good_body(operation).with("content-encoding", "br");
             cases.push(case("UNSUPPORTED_MEDIA_TYPE", "", content));
         }
@@ -1975,7 +1978,9 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
     // Skip the recovery operations. They are meant for brokers that can't join their cluster, so
     // they work without a cluster.
     let needs_one = |operation: &&Operation| {
-        operation.errors().contains(&(503, ProblemCode::Unavailable))
+        operation
+            .errors()
+            .contains(&(503, ProblemCode::Unavailable))
             && !operation.path.ends_with("/found-anew")
             && !operation.path.ends_with("/recover")
     };

@@ -186,7 +186,11 @@ async fn any_key_is_found_by_its_url_by_the_client_and_by_the_command() {
     }
     assert!(client.get(&topic.name, "absent").await.unwrap().is_none());
     assert_eq!(
-        client.get("no-such-topic", "a").await.unwrap_err().problem_code(),
+        client
+            .get("no-such-topic", "a")
+            .await
+            .unwrap_err()
+            .problem_code(),
         Some(ProblemCode::TopicNotFound)
     );
     let too_long = BASE64_URL_SAFE_NO_PAD.encode([0; LOOKUP_KEY_BYTES_MAX + 1]);

@@ -145,7 +145,11 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         Credentials::None,
     );
     let topic = serde_json::from_value(json!({"name": "renewed"})).unwrap();
-    steady.admin().ensure_topic(&topic, &Guard::default()).await.unwrap();
+    steady
+        .admin()
+        .ensure_topic(&topic, &Guard::default())
+        .await
+        .unwrap();
     let done = Arc::new(AtomicBool::new(false));
     let publishing = tokio::spawn({
         let done = done.clone();

@@ -22,13 +22,21 @@ pub struct TopicAltered {
 impl TopicAltered {
     /// Creates a response without warnings.
     pub fn of(topic: TopicDescription) -> Self {
-        Self { topic, warnings: Vec::new() }
+        Self {
+            topic,
+            warnings: Vec::new(),
+        }
     }
 
     /// Adds the warnings for a topic that had this configuration and number of partitions before
     /// the change. `had_grown` is true if it had already gained partitions by then.
     #[must_use]
-    pub fn compared_with(mut self, before: &TopicConfig, partitions: usize, had_grown: bool) -> Self {
+    pub fn compared_with(
+        mut self,
+        before: &TopicConfig,
+        partitions: usize,
+        had_grown: bool,
+    ) -> Self {
         let topic = &self.topic;
 
         let keys_moved = partitions < topic.partition_count || (had_grown && !before.compact);

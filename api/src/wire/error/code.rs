@@ -187,9 +187,7 @@ impl utoipa::PartialSchema for ProblemCode {
             .description(Some(
                 "The cause of an error. Codes are stable, so programs can match them.",
             ))
-            .enum_values(Some(
-                Self::ALL.iter().map(|code| code.as_str()),
-            ))
+            .enum_values(Some(Self::ALL.iter().map(|code| code.as_str())))
             .into()
     }
 }

@@ -59,7 +59,12 @@ impl JobList {
     pub fn page(group: String, topic: String, jobs: Vec<OpenJob>, more: bool) -> Self {
         let last = jobs.last().filter(|_| more);
         let next = last.map(|job| JobId::new(job.partition, job.offset).to_string());
-        Self { group, topic, jobs, next }
+        Self {
+            group,
+            topic,
+            jobs,
+            next,
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 use super::{BeginAt, DeadLetterMode};
 use crate::access::DEAD_LETTERS;
 use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT};
-use crate::work::backoff::{Backoff, Multiplier};
 use crate::work::Condition;
+use crate::work::backoff::{Backoff, Multiplier};
 use serde::{Deserialize, Serialize};
 
 /// Body of `PATCH /groups/{group}`: a group's settings for one topic. Omitted settings keep their values.

@@ -10,9 +10,7 @@ use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::Refusal;
 use pubsub_core::limits::{BATCH_PARTITIONS_MAX, TOPICS_BATCH_MAX};
-use pubsub_core::wire::admin::{
-    TopicCreation, TopicCreations, TopicResult, TopicsCreated,
-};
+use pubsub_core::wire::admin::{TopicCreation, TopicCreations, TopicResult, TopicsCreated};
 use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
 use serde_json::Value;

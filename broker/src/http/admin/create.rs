@@ -15,7 +15,7 @@ use pubsub_core::limits::{
 };
 use pubsub_core::peer::Applied;
 use pubsub_core::record::Compression;
-use pubsub_core::wire::admin::{TopicCreation, Partitioner, TopicCreated};
+use pubsub_core::wire::admin::{Partitioner, TopicCreated, TopicCreation};
 use pubsub_core::wire::error::Problem;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 use crate::http::route::RouteIndex;
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
-use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON};
+use pubsub_core::wire::error::{PROBLEM_JSON, ProblemCode};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{
     AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type,

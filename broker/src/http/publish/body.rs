@@ -437,8 +437,14 @@ mod tests {
 
     #[test]
     fn media_types_and_bodies_that_make_no_record_are_refused() {
-        assert_eq!(refused("image/png", b"x"), ProblemCode::UnsupportedMediaType);
-        assert_eq!(refused("text/plain", b"\xff"), ProblemCode::ValidationFailed);
+        assert_eq!(
+            refused("image/png", b"x"),
+            ProblemCode::UnsupportedMediaType
+        );
+        assert_eq!(
+            refused("text/plain", b"\xff"),
+            ProblemCode::ValidationFailed
+        );
         assert_eq!(
             refused("text/plain; charset=utf-16le", b"a\0"),
             ProblemCode::ValidationFailed

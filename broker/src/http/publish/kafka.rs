@@ -1,11 +1,11 @@
 //! Publishes copies of Kafka records. A record with a `kafka` field is stored in a Kafka batch, so
 //! that both HTTP and Kafka readers see it as it originally was.
 
-use pubsub_core::feature::Feature;
 use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use pubsub_core::feature::Feature;
 use pubsub_core::record::{Batch, BatchError};
 use pubsub_core::wire::error::ProblemCode;
 
@@ -37,7 +37,7 @@ impl Publish<'_> {
         Err(unavailable(format!(
             "records with a kafka field are not accepted until the cluster enables newer features (feature \
              level {}): retry about ten minutes after all brokers have been upgraded",
-Feature::KafkaBatches.level()
+            Feature::KafkaBatches.level()
         )))
     }
 }

@@ -22,7 +22,7 @@ use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled,
 };
-use pubsub_core::wire::error::{ProblemCode, Problem};
+use pubsub_core::wire::error::{Problem, ProblemCode};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use crate::service::error::ServiceError;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use pubsub_core::wire::error::{ProblemCode, PROBLEM_JSON};
+use pubsub_core::wire::error::{PROBLEM_JSON, ProblemCode};
 
 impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {

@@ -78,7 +78,10 @@ mod tests {
         assert!(!is_event_source(&headers("text/html", "Mozilla/5.0")));
         let full = || Err(ServiceError::new(ProblemCode::Overloaded, "full").retry_after_ms(5_000));
         assert!(or_come_back(false, full()).is_err());
-        let missing = Err(ServiceError::new(ProblemCode::TopicNotFound, "no such topic"));
+        let missing = Err(ServiceError::new(
+            ProblemCode::TopicNotFound,
+            "no such topic",
+        ));
         assert!(
             or_come_back(browser, missing).is_err(),
             "that does not pass by itself"

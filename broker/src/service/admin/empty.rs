@@ -10,9 +10,9 @@ use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName, TopicPartition};
 use pubsub_core::peer::Request;
+use pubsub_core::peer::link::Kind;
 use pubsub_core::wire::admin::{PartitionDescription, TopicDescription};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::peer::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! Export and import of delayed records that are not due yet.
 
-use pubsub_core::backup;
 use super::{
     COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
     may_read, other_leader, retriable, settled_view,
@@ -8,6 +7,7 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable, unreadable};
+use pubsub_core::backup;
 use pubsub_core::backup::{DelayedImport, DelayedPage, ImportError, split_cursor};
 use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{Offset, TopicPartition};

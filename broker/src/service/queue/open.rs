@@ -1,10 +1,10 @@
 //! Listing a group's open jobs, and retrying them immediately.
 
-use pubsub_core::feature::Feature;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceError, ServiceResult};
+use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::jobs::{JobId, JobState};
 use pubsub_core::ids::GroupId;
@@ -44,7 +44,12 @@ pub(crate) async fn list(
 
     let now_ms = crate::clock::trusted_ms();
     let jobs = page.jobs.into_iter().map(|job| job.into_open_job(now_ms));
-    Ok(JobList::page(group.into(), topic.name.to_string(), jobs.collect(), page.more))
+    Ok(JobList::page(
+        group.into(),
+        topic.name.to_string(),
+        jobs.collect(),
+        page.more,
+    ))
 }
 
 /// Ends the backoff of waiting jobs.

@@ -1,6 +1,5 @@
 //! The settings of a group's queue on a topic.
 
-use pubsub_core::feature::Feature;
 use super::{no_result, within};
 use crate::service::Service;
 use crate::service::context::Context;
@@ -8,6 +7,7 @@ use crate::service::dead_letters::{may_redirect, work_status};
 use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use futures::future::try_join_all;
 use pubsub_core::access::DEAD_LETTERS;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
 use pubsub_core::ids::{GroupId, TopicName};

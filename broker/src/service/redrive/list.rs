@@ -1,12 +1,12 @@
 //! Listing a queue's dead letters.
 
-use pubsub_core::feature::Feature;
 use super::cursor::Position;
 use super::source::{Budget, Located, Source, locate};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::memory::Lease;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Letter, Marks};
 use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;

@@ -2,12 +2,12 @@
 //! partition but unknown to every coordinator, for example after an unclean election that lost its
 //! marker. No timeout ends a hanging transaction.
 
-use pubsub_core::describe;
 use super::admin::ABORT;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use futures::future::join_all;
+use pubsub_core::describe;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::peer::Request;

@@ -111,9 +111,7 @@ impl Declared {
             }
         } else {
             self.topics
-                .extend(topics::<TopicCreation, D>(
-                    document, from,
-                )?);
+                .extend(topics::<TopicCreation, D>(document, from)?);
         }
         Ok(())
     }
@@ -216,7 +214,12 @@ mod tests {
             "config": {"replication_factor": 2, "min_isr": 1, "retention_ms": 5, "compact": false, "partitioner": "murmur2", "owner": {"uid": "u"}}}"#;
         for text in [printed, &format!("{{\"topics\": [{printed}]}}")] {
             let declared = declared(text).unwrap();
-            let expected = TopicCreation::named("a".to_owned()).with_partitions(Some(4)).with_replication_factor(Some(2)).with_min_isr(Some(1)).with_retention_ms(Some(5)).with_partitioner(Some(Partitioner::Murmur2));
+            let expected = TopicCreation::named("a".to_owned())
+                .with_partitions(Some(4))
+                .with_replication_factor(Some(2))
+                .with_min_isr(Some(1))
+                .with_retention_ms(Some(5))
+                .with_partitioner(Some(Partitioner::Murmur2));
             assert_eq!(declared.topics, [expected]);
             assert!(declared.left_out.contains("owner"));
         }

@@ -1,7 +1,7 @@
 //! Timed scenarios in which a cluster starts, loses brokers, and gets them back.
 
-use crate::feature::Feature;
 use super::*;
+use crate::feature::Feature;
 use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
 
 #[test]

@@ -1,11 +1,10 @@
 //! The rebalancing state in the image. A plan is stored in the partitions' entries, so a new
 //! controller continues the same plan.
 
-use crate::feature::Feature;
 use super::Image;
+use crate::feature::Feature;
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};
-
 
 /// The brokers that share the partitions, with their zones, sorted by id.
 pub type Members = Vec<(BrokerId, Option<String>)>;

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
-
 /// Tenants by name, readable like a map. The controller ensures that no tenant's prefix starts with
 /// another tenant's prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
-use crate::control::settings::settled;
 use super::*;
-use crate::wire::admin::{TopicPatch};
+use crate::control::settings::settled;
+use crate::wire::admin::TopicPatch;
 use proptest::prelude::*;
 
 fn set(settings: &[(&str, &str)]) -> Result<TopicConfig, String> {
@@ -56,7 +56,13 @@ fn field_changes() -> impl Strategy<Value = TopicPatch> {
                 unclean_election,
                 min_isr,
             )| {
-                TopicPatch::default().with_min_isr(min_isr).with_retention_ms(retention_ms).with_retention_bytes(retention_bytes).with_compact(compact).with_max_record_bytes(max_record_bytes).with_unclean_election(unclean_election)
+                TopicPatch::default()
+                    .with_min_isr(min_isr)
+                    .with_retention_ms(retention_ms)
+                    .with_retention_bytes(retention_bytes)
+                    .with_compact(compact)
+                    .with_max_record_bytes(max_record_bytes)
+                    .with_unclean_election(unclean_election)
             },
         )
 }
@@ -98,7 +104,10 @@ fn every_default_is_valid_and_changes_no_behavior() {
             .all(|setting| setting.set.as_ref() == Some(&setting.default))
     );
     assert_eq!(
-        (compaction_timing(&config), allowed_timestamps(&config, || 0)),
+        (
+            compaction_timing(&config),
+            allowed_timestamps(&config, || 0)
+        ),
         (Timing::default(), None)
     );
     let expected = TopicConfig {

@@ -1,11 +1,11 @@
 //! Manual placement. A partition is pinned if a request specified its replicas or its leader, and
 //! rebalances do not move it.
 
-use crate::feature::Feature;
 use super::placed;
 use crate::control::change::{Change, changed};
 use crate::control::image::{Image, Op, PartitionEntry, Placement};
 use crate::control::{Command, Refusal};
+use crate::feature::Feature;
 use crate::ids::{TopicName, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -20,9 +20,9 @@ pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> R
     let running = image.balancing.is_running();
     let mut planned = planned(image, sizes);
     let mut report = RebalancePlan::default();
-report.running = running;
-report.automatic = automatic;
-report.moves_left = planned.len();
+    report.running = running;
+    report.automatic = automatic;
+    report.moves_left = planned.len();
     report.cancelled = image.balancing.state == RebalanceState::Cancelled;
     let mut shares = empty_shares(image);
     for (at, topic, entry) in image.partitions() {
@@ -60,7 +60,13 @@ report.moves_left = planned.len();
             }
         }
         if let Some(to) = to.filter(|_| report.moves.len() < MOVES_SHOWN_MAX) {
-            report.moves.push(PlannedMove::new(topic.name.to_string(), at.partition, from, to, bytes));
+            report.moves.push(PlannedMove::new(
+                topic.name.to_string(),
+                at.partition,
+                from,
+                to,
+                bytes,
+            ));
         }
     }
     let is_last_step =
@@ -95,5 +101,7 @@ fn planned(image: &Image, sizes: &Sizes) -> BTreeMap<TopicPartition, Vec<BrokerI
 
 fn empty_shares(image: &Image) -> BTreeMap<BrokerId, BrokerShare> {
     let brokers = image.brokers.iter();
-    brokers.map(|(id, entry)| (*id, BrokerShare::empty(*id, entry.zone.clone()))).collect()
+    brokers
+        .map(|(id, entry)| (*id, BrokerShare::empty(*id, entry.zone.clone())))
+        .collect()
 }

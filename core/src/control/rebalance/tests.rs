@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
-use crate::feature::Feature;
 use super::*;
 use crate::control::fixture::{self, b, done};
 use crate::control::image::{BrokerState, TopicEntry};
 use crate::control::{Command, Extras, drain, forget, policy};
+use crate::feature::Feature;
 use crate::ids::{BrokerId, TopicName};
 use crate::wire::admin::TopicPatch;
 use rand::rngs::StdRng;
@@ -28,7 +28,9 @@ fn request(image: &Image, request: Rebalance) -> Image {
 }
 
 fn creation(number: usize, partitions: u32, factor: u32) -> Command {
-    let settings = TopicPatch::default().with_partitions(Some(partitions)).with_replication_factor(Some(factor));
+    let settings = TopicPatch::default()
+        .with_partitions(Some(partitions))
+        .with_replication_factor(Some(factor));
     let id = TopicId(uuid::Uuid::from_u128(number as u128 + 1));
     Command::CreateTopic {
         name: name(number),

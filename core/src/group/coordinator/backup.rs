@@ -22,10 +22,10 @@ impl Groups {
             // The leader epoch is not exported, because leader epochs start over in a restored
             // cluster.
             let mut progress = Progress::default();
-progress.topic = name;
-progress.partition = *partition;
-progress.committed = finished.offset;
-progress.metadata = finished.annotation.metadata.clone();
+            progress.topic = name;
+            progress.partition = *partition;
+            progress.committed = finished.offset;
+            progress.metadata = finished.annotation.metadata.clone();
             match reader {
                 Reader::Group(group) => {
                     self.work
@@ -122,15 +122,15 @@ mod tests {
 
     fn queue(committed: i64, acknowledged: &[(u64, u64)], retries: &[u64]) -> Progress {
         let mut progress = Progress::default();
-progress.topic = "t".to_owned();
-progress.group_id = Some(GroupId::try_from("g").unwrap());
-progress.committed = committed;
-progress.acknowledged = acknowledged.to_vec();
-progress.retries = retries
-                .iter()
-                .map(|offset| JobRetry::new(*offset, 2, 500, Some(format!("error {offset}"))))
-                .collect();
-progress
+        progress.topic = "t".to_owned();
+        progress.group_id = Some(GroupId::try_from("g").unwrap());
+        progress.committed = committed;
+        progress.acknowledged = acknowledged.to_vec();
+        progress.retries = retries
+            .iter()
+            .map(|offset| JobRetry::new(*offset, 2, 500, Some(format!("error {offset}"))))
+            .collect();
+        progress
     }
 
     /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
@@ -154,16 +154,16 @@ progress
     fn imported_progress_is_logged_once_and_exported_as_it_was() {
         let consumer = Some(ConsumerId::try_from("c").unwrap());
         let mut single = queue(7, &[], &[]);
-single.group_id = None;
-single.consumer_id = consumer;
+        single.group_id = None;
+        single.consumer_id = consumer;
         for saved in [
             queue(4, &[(6, 9), (10, 100)], &[5, 9]),
             queue(-1, &[], &[0]),
             {
-let mut progress = queue(-1, &[], &[]);
-progress.metadata = "m".to_owned();
-progress
-},
+                let mut progress = queue(-1, &[], &[]);
+                progress.metadata = "m".to_owned();
+                progress
+            },
             single,
         ] {
             assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));

@@ -3,10 +3,10 @@
 //! A group's idle time grows only while a coordinator is running and measuring it. So neither a
 //! wrong clock nor a cluster outage causes a group to be deleted.
 
-use crate::feature::Feature;
 use super::round::Round;
 use crate::Mono;
 use crate::control::image::Image;
+use crate::feature::Feature;
 use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};

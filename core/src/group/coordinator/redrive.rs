@@ -70,14 +70,14 @@ impl Ledgers {
                 continue;
             };
             all.extend(ledger.marks().iter().map(|(partition, marks)| {
-let mut progress = Progress::default();
-progress.topic = name.clone();
-progress.partition = *partition;
-progress.group_id = Some(id.group.clone());
-progress.committed = -1;
-progress.redriven = Some(RedrivenLetters::new(id.topic.clone(), marks.clone()));
-progress
-}));
+                let mut progress = Progress::default();
+                progress.topic = name.clone();
+                progress.partition = *partition;
+                progress.group_id = Some(id.group.clone());
+                progress.committed = -1;
+                progress.redriven = Some(RedrivenLetters::new(id.topic.clone(), marks.clone()));
+                progress
+            }));
         }
         all
     }

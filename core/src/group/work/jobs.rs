@@ -5,7 +5,6 @@ pub use pubsub_api::work::{JobId, JobState};
 use crate::wire::work::OpenJob;
 use serde::{Deserialize, Serialize};
 
-
 /// An operation on a group's open jobs in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -42,7 +41,9 @@ impl JobReport {
     pub fn into_open_job(self, now_ms: i64) -> OpenJob {
         let mut job = OpenJob::new(self.id, self.state, self.attempts);
         job.last_error = self.last_error;
-        job.next_attempt_ms = self.wait_ms.map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms));
+        job.next_attempt_ms = self
+            .wait_ms
+            .map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms));
         job
     }
 }

@@ -364,9 +364,9 @@ mod tests {
         let many = |prefix| (0..200).map(|index| format!("{prefix}{index}")).collect();
         let allow = BTreeSet::from([Permission::Manage]);
         let mut grant = GrantSpec::default();
-grant.service_accounts = many("a/");
-grant.topics = many("t");
-grant.allow = allow;
+        grant.service_accounts = many("a/");
+        grant.topics = many("t");
+        grant.allow = allow;
         let grants = GrantSpecs::from([("large".to_owned(), grant)]);
         assert_eq!(ALL.select(&grants).unwrap_err().0, Code::PolicyViolation);
         assert_eq!(

@@ -3,10 +3,10 @@
 use super::super::*;
 use super::world::*;
 use crate::control::Ticket;
-use crate::rules::Rules;
 use crate::peer::messages::{
     AlterIsr, ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest,
 };
+use crate::rules::Rules;
 
 fn settled() -> World {
     let mut world = World::new(1);

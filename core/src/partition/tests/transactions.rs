@@ -238,7 +238,11 @@ fn committed_transactions_leave_nothing_behind_in_the_store() {
 
 /// Returns a transactional batch with one record, as a Kafka producer sends it.
 fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
-    let marker = Marker { producer, commits: true, number: None };
+    let marker = Marker {
+        producer,
+        commits: true,
+        number: None,
+    };
     let mut sent = marker.batch(0).to_kafka().unwrap().to_vec();
     // Keep only the attribute "transactional", set the sequence, and compute the checksum again.
     sent[22] = 0x10;

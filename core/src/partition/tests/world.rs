@@ -5,9 +5,9 @@ use super::super::*;
 use crate::control::Ticket;
 use crate::control::image::*;
 use crate::ids::*;
+use crate::peer::messages::*;
 use crate::record::{BatchBuilder, ValueKind};
 use crate::rules::Weakening;
-use crate::peer::messages::*;
 use std::collections::VecDeque;
 use uuid::Uuid;
 

@@ -1,11 +1,11 @@
 //! Rebalancing and forgetting brokers. Brokers 1 to 3 are voters. Brokers 4 and 5 join and leave.
 
-use pubsub_core::feature::Feature;
 use crate::sim::faults::{one_ordinary, restart};
 use crate::sim::world::{Flow, World};
-use pubsub_core::control::image::{Image};
+use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::{self, Rebalance};
 use pubsub_core::control::{Command, Input};
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 

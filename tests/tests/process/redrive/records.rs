@@ -214,7 +214,8 @@ async fn the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven() {
         .await
         .unwrap_err();
     assert!(
-        refused.problem_code() == Some(ProblemCode::Conflict) && refused.to_string().contains("compacted"),
+        refused.problem_code() == Some(ProblemCode::Conflict)
+            && refused.to_string().contains("compacted"),
         "{refused}"
     );
 }

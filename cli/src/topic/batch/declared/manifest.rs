@@ -83,10 +83,7 @@ enum Partitioner {
 impl Manifest {
     /// Returns the request that creates the topic. Adds the fields that the request cannot express
     /// to `left_out`.
-    pub(super) fn request(
-        self,
-        left_out: &mut BTreeSet<String>,
-    ) -> TopicCreation {
+    pub(super) fn request(self, left_out: &mut BTreeSet<String>) -> TopicCreation {
         let spec = self.spec;
         let others = [
             ("encryption", spec.encryption),
@@ -104,11 +101,22 @@ impl Manifest {
             Partitioner::Crc32c => admin::Partitioner::Crc32c,
             Partitioner::Murmur2 => admin::Partitioner::Murmur2,
         });
-        TopicCreation::named(spec.topic_name.unwrap_or(self.metadata.name)).with_partitions(spec.partitions).with_replication_factor(spec.replication_factor).with_min_isr(spec.min_in_sync_replicas).with_retention_ms(spec.retention.duration).with_retention_bytes(spec.retention.bytes_per_partition).with_compact((spec.cleanup_policy == CleanupPolicy::Compact).then_some(true)).with_max_record_bytes(spec.max_record_bytes).with_compression(match spec.compression {
+        TopicCreation::named(spec.topic_name.unwrap_or(self.metadata.name))
+            .with_partitions(spec.partitions)
+            .with_replication_factor(spec.replication_factor)
+            .with_min_isr(spec.min_in_sync_replicas)
+            .with_retention_ms(spec.retention.duration)
+            .with_retention_bytes(spec.retention.bytes_per_partition)
+            .with_compact((spec.cleanup_policy == CleanupPolicy::Compact).then_some(true))
+            .with_max_record_bytes(spec.max_record_bytes)
+            .with_compression(match spec.compression {
                 Compression::None => None,
                 Compression::Lz4 => Some(record::Compression::Lz4),
                 Compression::Zstd => Some(record::Compression::Zstd),
-            }).with_unclean_election(spec.unclean_election.then_some(true)).with_partitioner(partitioner).with_dedup_window_ms(spec.dedup_window.map(Some))
+            })
+            .with_unclean_election(spec.unclean_election.then_some(true))
+            .with_partitioner(partitioner)
+            .with_dedup_window_ms(spec.dedup_window.map(Some))
     }
 }
 
@@ -146,7 +154,11 @@ mod tests {
     #[test]
     fn the_sample_manifest_makes_the_topic_that_the_operator_would_make() {
         let found = declared(include_str!("../../../../../manifests/samples/topic.yaml")).unwrap();
-        let expected = TopicCreation::named("orders".to_owned()).with_partitions(Some(3)).with_replication_factor(Some(3)).with_min_isr(Some(2)).with_retention_ms(Some(604_800_000));
+        let expected = TopicCreation::named("orders".to_owned())
+            .with_partitions(Some(3))
+            .with_replication_factor(Some(3))
+            .with_min_isr(Some(2))
+            .with_retention_ms(Some(604_800_000));
         assert_eq!(
             (found.topics, found.left_out),
             (vec![expected], BTreeSet::new())
