@@ -93,7 +93,9 @@ pub fn batches_to_import(
     from: Offset,
     end: Option<Offset>,
 ) -> Result<Vec<Batch>, ImportError> {
-    let (mut batches, mut next, mut index) = (Vec::new(), from, 0);
+    let mut batches = Vec::new();
+    let mut next = from;
+    let mut index = 0;
     while !body.is_empty() {
         if index == IMPORT_BATCHES_MAX {
             return Err(ImportError::TooMany {
@@ -337,7 +339,8 @@ impl ProgressPage {
         let mut left: Vec<_> = all.into_iter().map(|one| (one.position(), one)).collect();
         left.retain(|(position, _)| *position >= from);
         left.sort_by_key(|(position, _)| *position);
-        let (mut progress, mut bytes) = (Vec::new(), 0);
+        let mut progress = Vec::new();
+        let mut bytes = 0;
         for (position, one) in left {
             bytes += serde_json::to_vec(&one).expect("plain data").len();
             if bytes > POLL_BYTES_MAX && position > from && !progress.is_empty() {

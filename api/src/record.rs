@@ -249,14 +249,16 @@ impl Batch {
 
     /// Validates the frames and their offset deltas. Only a sparse batch may skip offsets.
     fn check_frames(&self) -> Result<(), BatchError> {
-        let (mut at, mut next) = (HEADER_BYTES, 0);
+        let mut at = HEADER_BYTES;
+        let mut next = 0;
         while at < self.bytes.len() {
             let end = frame_end(&self.bytes, at).ok_or(BatchError::Frame { frame: next })?;
             let delta = u32_at(&self.bytes, at + 4);
             if delta >= self.count() || delta < next || (delta > next && !self.is_sparse()) {
                 return Err(BatchError::Frame { frame: next });
             }
-            (at, next) = (end, delta + 1);
+            at = end;
+            next = delta + 1;
         }
         if next == self.count() || self.is_sparse() {
             Ok(())

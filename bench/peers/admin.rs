@@ -56,7 +56,8 @@ pub(crate) async fn create(
         .await?;
     let mut from = Reader::new(&response, false);
     let _throttle_and_topic = (from.i32()?, from.i32()?, from.string()?);
-    let (error, reason) = (from.i16()?, from.nullable_string()?.unwrap_or_default());
+    let error = from.i16()?;
+    let reason = from.nullable_string()?.unwrap_or_default();
     ensure!(
         matches!(error, 0 | TOPIC_ALREADY_EXISTS),
         "CreateTopics failed with Kafka error {error}: {reason}"
@@ -133,7 +134,9 @@ async fn flush_messages(socket: &mut Socket, topic: &str) -> anyhow::Result<Opti
         .call(Api::DescribeConfigs, 1, &body.into_bytes())
         .await?;
     let mut from = Reader::new(&response, false);
-    let (_throttle, _topics, error) = (from.i32()?, from.i32()?, from.i16()?);
+    let _throttle = from.i32()?;
+    let _topics = from.i32()?;
+    let error = from.i16()?;
     if error != 0 {
         return Ok(None);
     }
@@ -176,8 +179,10 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
     let response = metadata(&mut Socket::open(address).await?, &[topic]).await?;
     let mut from = Reader::new(&response, false);
     brokers(&mut from)?;
-    let (_topics, error, _name, _internal) =
-        (from.i32()?, from.i16()?, from.string()?, from.bool()?);
+    let _topics = from.i32()?;
+    let error = from.i16()?;
+    let _name = from.string()?;
+    let _internal = from.bool()?;
     ensure!(error == 0, "Metadata failed with Kafka error {error}");
     let partitions = list(&mut from, |from| {
         Ok((
@@ -214,10 +219,8 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
 pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
     let settings =
         json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});
-    let (subject, settings) = (
-        format!("$JS.API.STREAM.CREATE.{SUBJECT}"),
-        settings.to_string(),
-    );
+    let subject = format!("$JS.API.STREAM.CREATE.{SUBJECT}");
+    let settings = settings.to_string();
     let mut socket = Socket::open_nats(address).await?;
     // A cluster without a leader does not reply.
     let reply = tokio::time::timeout(

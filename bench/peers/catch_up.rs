@@ -63,7 +63,8 @@ pub(crate) async fn run(
     let values = Numbered::new(bytes);
     let begun = Instant::now();
     let read = async |route: &Route| {
-        let (mut client, mut seen) = (target.client(route).await?, Seen::default());
+        let mut client = target.client(route).await?;
+        let mut seen = Seen::default();
         while seen.records == 0 || begun.elapsed() < time {
             pass(&mut client, route, backlog, &values, &mut seen).await?;
         }
@@ -87,7 +88,8 @@ async fn pass(
     };
     let mut cursors = route.cursors(0);
     while let Some(&first) = cursors.first() {
-        let (since, mut records) = (Instant::now(), 0);
+        let since = Instant::now();
+        let mut records = 0;
         let check = |partition, offset, value: &[u8]| {
             ensure!(offset < backlog.records, "a record that was not published");
             ensure!(

@@ -225,7 +225,8 @@ impl Benchmark<'_> {
             let systems: Vec<&str> = targets.iter().map(|target| target.system.name).collect();
             for index in order(&systems, round) {
                 let target = &mut targets[index];
-                let (system, partitions) = (target.system.name, target.partitions);
+                let system = target.system.name;
+                let partitions = target.partitions;
                 let figures = self
                     .measure(target, load, Duration::from_secs(seconds))
                     .await?;
@@ -290,10 +291,8 @@ impl Benchmark<'_> {
         let Some(system) = kafka.cloned() else {
             return Ok(());
         };
-        let (load, limit) = (
-            load.warm_up(),
-            Duration::from_secs(self.args.warm_up_seconds),
-        );
+        let load = load.warm_up();
+        let limit = Duration::from_secs(self.args.warm_up_seconds);
         let run = if matches!(load.work, Work::Transactions(_)) {
             TRANSACTIONS_WARM_UP_RUN
         } else {
@@ -305,7 +304,8 @@ impl Benchmark<'_> {
             .filter(|it| load.protocol(system.kind, **it).is_some())
         {
             let cluster = self.cluster(&system)?;
-            let (mut speeds, mut spent) = (Vec::new(), Duration::ZERO);
+            let mut speeds = Vec::new();
+            let mut spent = Duration::ZERO;
             let warming = |speeds: &[f64], spent| !is_stable(speeds) && spent < limit;
             while warming(&speeds, spent) {
                 let mut target = prepare(&system, &cluster, &load, partitions)

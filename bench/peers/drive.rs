@@ -204,9 +204,12 @@ async fn drive(
     linger: Option<Duration>,
     until: Instant,
 ) -> anyhow::Result<Seen> {
-    let (mut idle, mut number, mut seen) = (in_flight, 0, Seen::default());
+    let mut idle = in_flight;
+    let mut number = 0;
+    let mut seen = Seen::default();
     let mut waiting: HashMap<u32, (Instant, u32)> = HashMap::new();
-    let (mut input, mut out) = (Vec::with_capacity(64 << 10), Vec::new());
+    let mut input = Vec::with_capacity(64 << 10);
+    let mut out = Vec::new();
     loop {
         if let Some(linger) = linger {
             tokio::time::sleep(linger).await;

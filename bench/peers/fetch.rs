@@ -51,7 +51,8 @@ pub(crate) fn partitions(body: &[u8]) -> anyhow::Result<Vec<(u32, &[u8])>> {
     let topics = list(&mut from, |from| {
         from.string()?;
         list(from, |from| {
-            let (partition, error) = (from.i32()?, from.i16()?);
+            let partition = from.i32()?;
+            let error = from.i16()?;
             let _watermarks = (from.i64()?, from.i64()?);
             let _aborted = from.list(|from| Ok((from.i64()?, from.i64()?)))?;
             Ok((partition, error, from.bytes()?.unwrap_or_default()))
@@ -83,7 +84,8 @@ pub(crate) fn records(
 ) -> anyhow::Result<()> {
     while batches.len() >= LENGTH_END {
         let mut head = Reader::new(batches, false);
-        let (base_offset, length) = (head.i64()?, usize::try_from(head.i32()?)?);
+        let base_offset = head.i64()?;
+        let length = usize::try_from(head.i32()?)?;
         let Some((batch, after)) = batches.split_at_checked(LENGTH_END + length) else {
             break;
         };
@@ -104,11 +106,9 @@ pub(crate) fn records(
         );
         while !rest.is_empty() {
             let mut record = sized(&mut rest)?.get(1..).context("an empty record")?;
-            let (_timestamp, delta, _key) = (
-                varint(&mut record)?,
-                varint(&mut record)?,
-                sized(&mut record)?,
-            );
+            let _timestamp = varint(&mut record)?;
+            let delta = varint(&mut record)?;
+            let _key = sized(&mut record)?;
             visit(u64::try_from(base_offset + delta)?, sized(&mut record)?)?;
         }
     }

@@ -89,10 +89,8 @@ impl Figures {
                 .map(|spent| spent as f64 / outcome.records.max(1) as f64)
                 .collect()
         };
-        let (us, written) = (
-            each(after, |it| it.processor_us),
-            each(settled, |it| it.written_bytes),
-        );
+        let us = each(after, |it| it.processor_us);
+        let written = each(settled, |it| it.written_bytes);
         Self {
             outcome,
             busiest_us: us.iter().copied().fold(0.0, f64::max),

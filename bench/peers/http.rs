@@ -161,7 +161,8 @@ impl Wire for Http2 {
         let Some(payload) = rest.get(..length) else {
             return Ok(None);
         };
-        let (kind, flags) = (head[3], head[4]);
+        let kind = head[3];
+        let flags = head[4];
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
         match kind {
             HEADERS => ensure!(

@@ -56,7 +56,8 @@ pub(crate) async fn run(
         anyhow::Ok(())
     };
     let consume = async {
-        let (mut cursors, mut seen) = (route.cursors(target.records), Seen::default());
+        let mut cursors = route.cursors(target.records);
+        let mut seen = Seen::default();
         while seen.records < u64::from(total) {
             let earlier = seen.records;
             let arrive = |_, _, value: &[u8]| {

@@ -115,7 +115,8 @@ impl Cluster {
     /// Fails if a program cannot be run or a port is in use.
     pub(crate) fn start(system: &System) -> anyhow::Result<Self> {
         eprintln!("starting {}", system.name);
-        let (program, ports) = (&system.program, system.ports());
+        let program = &system.program;
+        let ports = system.ports();
         for port in ports {
             // Check that the port is free. Otherwise the load would go to whichever program already
             // listens on it.

@@ -86,7 +86,8 @@ impl Producers {
     /// # Errors
     /// When the topic has more or fewer records than were counted.
     pub(crate) async fn finish(&mut self, target: &Target) -> anyhow::Result<()> {
-        let (system, counted) = (target.system.name, target.records);
+        let system = target.system.name;
+        let counted = target.records;
         let read = self
             .call("finish", target, &counted.to_string())
             .await
@@ -105,11 +106,9 @@ impl Producers {
         target: &Target,
         arguments: &str,
     ) -> anyhow::Result<Vec<u64>> {
-        let (address, topic, partitions) = (
-            target.cluster.kafka_address(0),
-            &target.topic,
-            target.partitions,
-        );
+        let address = target.cluster.kafka_address(0);
+        let topic = &target.topic;
+        let partitions = target.partitions;
         let command = format!("{command} {address} {topic} {partitions} {arguments}\n");
         self.commands
             .write_all(command.as_bytes())

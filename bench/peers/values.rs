@@ -17,7 +17,9 @@ fn numbers(seed: u32) -> impl Iterator<Item = u64> {
 /// Returns text that resembles JSON events, so that it compresses about as well as real events.
 pub(crate) fn events(length: usize, seed: u32) -> Vec<u8> {
     let events = numbers(seed).map(|state| {
-        let (order, customer, cents) = (state % 9_000_000, state / 7 % 40_000, state / 11 % 100_000);
+        let order = state % 9_000_000;
+        let customer = state / 7 % 40_000;
+        let cents = state / 11 % 100_000;
         let status = ["created", "paid", "packed", "shipped"][usize::from(state.to_le_bytes()[3]) % 4];
         format!(
             "{{\"order\":{order},\"customer\":\"c-{customer}\",\"total_cents\":{cents},\"status\":\"{status}\"}} "

@@ -143,7 +143,8 @@ async fn employ(
         let mut connection = Connection::open(address, args.streams > 0).await?;
         connection.sends_keys = args.idempotency_keys;
         for _ in 0..args.streams.max(1) {
-            let (connection, topic) = (connection.clone(), args.topic.clone());
+            let connection = connection.clone();
+            let topic = args.topic.clone();
             workers.push(match (&plan, args.mode) {
                 (Some(plan), _) => tokio::spawn(work(connection, plan.clone(), until)),
                 (None, Mode::Stream) => tokio::spawn(follow::stream(connection, topic, until)),

@@ -338,7 +338,8 @@ impl Access {
         let why = "the ticket (a token from `pubsub token`, or a session cookie) was not signed with \
             this cluster's secret, or is truncated";
         let claims = read.ok_or_else(|| Denied::Unknown(why.to_owned()))?;
-        let (key, account) = (claims.key.map(Arc::from), claims.account.map(Arc::new));
+        let key = claims.key.map(Arc::from);
+        let account = claims.account.map(Arc::new);
         let found = Credential {
             identity: claims.subject,
             ends: claims.expires_ms,

@@ -106,7 +106,8 @@ impl Clock {
     }
 
     fn read(&mut self, wall: i64, steady: i64) -> i64 {
-        let (shown, had_jumped) = (wall.saturating_sub(steady), self.has_jumped());
+        let shown = wall.saturating_sub(steady);
+        let had_jumped = self.has_jumped();
         let is_near = |offset: i64| offset.abs_diff(shown) <= STEP_MS_MAX;
         match self.step.filter(|(offset, _)| is_near(*offset)) {
             _ if is_near(self.offset) || steady < BOOTING_MS => {
@@ -220,7 +221,8 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn the_steady_clock_counts_sleep() {
-        let (before, slept_or_not) = (steady_ms(), clock_gettime(ClockId::Boottime));
+        let before = steady_ms();
+        let slept_or_not = clock_gettime(ClockId::Boottime);
         let counted = slept_or_not.tv_sec * 1_000 + slept_or_not.tv_nsec / 1_000_000;
         assert!((before..before + 60_000).contains(&counted));
     }

@@ -133,7 +133,8 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
     // Build the index now, so that the first request does not wait for it.
     LazyLock::force(&ROUTES);
 
-    let (cluster, access) = (service.cluster_id(), service.access().clone());
+    let cluster = service.cluster_id();
+    let access = service.access().clone();
     let app = App::new(service.clone());
     let routes = Router::from(router(openapi::all_routes()));
     let routes = Router::from(router(ui::routes()))
@@ -290,7 +291,8 @@ impl Stamp {
 
     /// Authenticates a request and returns its context.
     fn context(&self, request: &Request, id: &HeaderValue) -> Context {
-        let (headers, via) = (request.headers(), request.extensions().get().copied());
+        let headers = request.headers();
+        let via = request.extensions().get().copied();
         let cx = match &self.access {
             Some(access) => Context::new(access.who(access::token(headers), via), "http", via),
             None => Context::new(Principal::Anybody, "http", via),
@@ -336,7 +338,8 @@ impl Stamp {
         request
             .headers_mut()
             .insert(HeaderName::from_static(REQUEST_ID_HEADER), id.clone());
-        let (method, version) = (request.method().clone(), request.version());
+        let method = request.method().clone();
+        let version = request.version();
         let mut cx = self.context(&request, &id);
         if cx.principal.awaits_key() {
             Box::pin(cx.principal.key_fetched()).await;

@@ -116,7 +116,9 @@ impl Kafka {
         let mut admission = Admission::new(Port::Kafka);
         while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await
         {
-            let (kafka, encryption, cancel) = (self.clone(), encryption.clone(), cancel.clone());
+            let kafka = self.clone();
+            let encryption = encryption.clone();
+            let cancel = cancel.clone();
             tokio::spawn(cancel.run_until_cancelled_owned(async move {
                 let Some((stream, via)) = greet(stream, from, &encryption).await else { return };
                 if encryption.only && !via.encrypted {
@@ -285,10 +287,8 @@ impl Conversation {
         reply: Reply,
         request: RequestLease,
     ) -> impl Future<Output = Option<Pieces>> + Send + use<> {
-        let (memory, connection) = (
-            self.kafka.service.memory.clone(),
-            self.cx.connection.clone(),
-        );
+        let memory = self.kafka.service.memory.clone();
+        let connection = self.cx.connection.clone();
         async move {
             let _request = request;
             let response = match reply {

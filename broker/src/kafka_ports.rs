@@ -80,7 +80,8 @@ impl Ports {
     pub(crate) fn open(self, tasks: &mut shutdown::Tasks, kafka: &Kafka, encryption: &Encryption) {
         if let Some((listener, address)) = self.each {
             tracing::info!(address, "listening for Kafka clients");
-            let (kafka, encryption) = (kafka.clone(), encryption.clone());
+            let kafka = kafka.clone();
+            let encryption = encryption.clone();
             tasks.spawn("kafka", |cancel| kafka.serve(listener, encryption, cancel));
         }
         if let Some((listener, node)) = self.outside {
@@ -89,7 +90,8 @@ impl Ports {
                 port = node.port,
                 "listening for external Kafka clients"
             );
-            let (kafka, encryption) = (kafka.clone().behind_one_address(node), encryption.clone());
+            let kafka = kafka.clone().behind_one_address(node);
+            let encryption = encryption.clone();
             tasks.spawn("kafka outside", |cancel| {
                 kafka.serve(listener, encryption, cancel)
             });

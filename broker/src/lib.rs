@@ -143,7 +143,8 @@ impl Shared {
                 "no PUBSUB_CLUSTER_SECRET: peers are not authenticated, and the peer port listens on loopback only"
             );
         }
-        let (secret, names) = (config.secret.clone().map(Arc::new), Names::default());
+        let secret = config.secret.clone().map(Arc::new);
+        let names = Names::default();
         let tls = secret
             .as_deref()
             .map(|secret| PeerTls::new(secret, config.tls_only));
@@ -435,7 +436,8 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     upgrade_check.run().await?;
 
     let (listeners, opened) = bind_and_open(&config, &shared).await?;
-    let (client_addr, peer_addr) = (listeners.client_addr, listeners.peer_addr);
+    let client_addr = listeners.client_addr;
+    let peer_addr = listeners.peer_addr;
     if let Some(image) = &opened.hard.accepted {
         shared.endpoints.remember(image);
     }
@@ -446,7 +448,8 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         .await?;
     let (replicas_task, replicas) = shared.replicas(&control, &opened.store, opened.replicas);
     let (health_task, health) = shared.health(&config, &control, &replicas, &opened.store);
-    let (me, questions) = (shared.me, shared.links(&control));
+    let me = shared.me;
+    let questions = shared.links(&control);
     let (groups_task, groups, jobs) = groups::task(
         me,
         &control,

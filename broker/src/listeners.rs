@@ -40,7 +40,8 @@ impl Listeners {
             .probe_addr
             .map(|address| bind(address, "PUBSUB_PROBE_PORT"))
             .transpose()?;
-        let (client_addr, peer_addr) = (client.local_addr()?, peer.local_addr()?);
+        let client_addr = client.local_addr()?;
+        let peer_addr = peer.local_addr()?;
         let mut api_base = config
             .api_base
             .clone()

@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_nonce_fits_only_its_own_attempt_also_after_the_cookie() {
-        let (own, other) = (attempt(), attempt());
+        let own = attempt();
+        let other = attempt();
         let token = |claims: Value| {
             format!(
                 "e30.{}.signature",

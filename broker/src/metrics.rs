@@ -162,10 +162,8 @@ impl Metrics {
         metrics.register_transactions();
         metrics.register_tenants();
         metrics.register_delayed("pubsub_delayed");
-        let (to, help) = (
-            &mut metrics.registry,
-            "Delayed records cancelled on this broker",
-        );
+        let to = &mut metrics.registry;
+        let help = "Delayed records cancelled on this broker";
         add(
             to,
             "pubsub_delayed_cancelled",

@@ -83,7 +83,8 @@ impl Deref for Service {
 
 impl Service {
     pub(crate) fn new(broker: Broker, access: Access) -> Self {
-        let (id, members) = (broker.id(), Members::spawn(broker.clone()));
+        let id = broker.id();
+        let members = Members::spawn(broker.clone());
         let memory = Memory::new(broker.inner.metrics.stalled_connections_closed.clone());
         Self(Arc::new(ServiceState {
             broker,

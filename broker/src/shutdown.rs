@@ -93,7 +93,8 @@ impl Tasks {
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        let (cancel, report) = (self.fatal.clone(), self.failures.clone());
+        let cancel = self.fatal.clone();
+        let report = self.failures.clone();
         let future = task(cancel.clone());
         self.tracker.spawn(async move {
             let ended = caught(future).await;
@@ -131,7 +132,8 @@ impl Tasks {
         router: Router,
         encryption: Encryption,
     ) -> anyhow::Result<()> {
-        let (cancel, report) = (self.fatal.clone(), self.failures.clone());
+        let cancel = self.fatal.clone();
+        let report = self.failures.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

@@ -336,10 +336,8 @@ impl Store {
     ) -> Result<T, StoreError> {
         // The permit bounds the number of threads that wait for the writer. A failed read leaves
         // the committer usable.
-        let (_turn, turns) = (
-            self.background_turn().await,
-            Arc::clone(&self.threads.turns),
-        );
+        let _turn = self.background_turn().await;
+        let turns = Arc::clone(&self.threads.turns);
         self.readers
             .with(move |_, _| Ok(turns.with(|committer| Ok(read(&committer.connection)))??))
             .await
@@ -493,7 +491,8 @@ impl Store {
     /// Returns sizes and counts.
     pub fn stats(&self) -> StoreStats {
         let length = |path: &PathBuf| std::fs::metadata(path).map_or(0, |found| found.len());
-        let (paths, counts) = (&self.shared.segments.paths, &self.shared.counts);
+        let paths = &self.shared.segments.paths;
+        let counts = &self.shared.counts;
         StoreStats {
             file_bytes: length(&paths.records) + counts.segment_bytes.load(Ordering::Relaxed),
             wal_bytes: length(&paths.records_wal),

@@ -199,7 +199,8 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
     }
     upload.commit(&manifest).await?;
     warn_of_omissions(&manifest);
-    let (backup, uploaded_bytes) = (Summary::of(&upload.id, &manifest), upload.bytes.get());
+    let backup = Summary::of(&upload.id, &manifest);
+    let uploaded_bytes = upload.bytes.get();
     args.output.print(
         &Outcome {
             backup,
@@ -364,7 +365,8 @@ async fn plan(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> {
 
 /// Returns the groups with their committed offsets and queue settings.
 async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedGroup>, Failure> {
-    let (admin, mut groups) = (client.admin(), Vec::new());
+    let admin = client.admin();
+    let mut groups = Vec::new();
     for group in admin.groups().await?.groups {
         let (positions, work) = match admin.group_status(&group.group_id).await {
             Ok(found) => (
@@ -457,7 +459,8 @@ async fn save_all(
                 (index, source.save(to, file, end, bar).await)
             });
     let mut saving = futures::stream::iter(saving).buffer_unordered(AT_ONCE);
-    let (mut stored, mut failures) = (Instant::now(), Failures::default());
+    let mut stored = Instant::now();
+    let mut failures = Failures::default();
     while let Some((index, saved)) = saving.next().await {
         let topic = &mut manifest.topics[index];
         match saved {
@@ -558,7 +561,8 @@ pub(crate) fn shown(manifest: &Manifest) -> String {
                 .to_string(),
         ]);
     }
-    let (groups, grants) = (manifest.groups.len(), entries(&manifest.grants));
+    let groups = manifest.groups.len();
+    let grants = entries(&manifest.grants);
     let tenants = entries(&manifest.tenants);
     let tenants = if tenants == 0 {
         String::new()

@@ -101,8 +101,10 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
             let mut grant = GrantSpec::default();
             grant.service_accounts = args.service_account;
             grant.tokens = args.token_sha256.into_iter().map(token).collect();
-            (grant.users, grant.user_groups) = (args.user, args.user_group);
-            (grant.topics, grant.groups) = (args.topic, args.group);
+            grant.users = args.user;
+            grant.user_groups = args.user_group;
+            grant.topics = args.topic;
+            grant.groups = args.group;
             grant.allow = args.allow.into_iter().map(permission).collect();
             args.connection
                 .client(RETRY_DEADLINE)

@@ -71,7 +71,8 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         args.topic.clone(),
         args.partition.map(|partition| partition.to_string()),
     ];
-    let (mut replicas, mut table) = (Vec::new(), None);
+    let mut replicas = Vec::new();
+    let mut table = None;
     let listing = inspector.query(
         &format!("SELECT * FROM v_partitions {SELECTED}"),
         &selection,
@@ -238,10 +239,8 @@ fn verify(inspector: &Inspector, args: &InspectArgs) -> Result<(), Failure> {
         .verify(|topic, partition| args.selects(topic, partition))
         .map_err(failure)?;
     let sum = |count: fn(&Verified) -> u64| replicas.iter().map(count).sum::<u64>();
-    let (intact, encrypted) = (
-        sum(|replica| replica.batches),
-        sum(|replica| replica.encrypted),
-    );
+    let intact = sum(|replica| replica.batches);
+    let encrypted = sum(|replica| replica.encrypted);
     let problems = sum(|replica| replica.problems.len() as u64) + files.len() as u64;
     args.output.print(&replicas, |replicas| {
         let lines = problem_lines(replicas).map(|line| line + "\n");

@@ -471,11 +471,9 @@ impl Cluster {
             let pid = self.pids.get(&name).map(u32::to_string).unwrap_or_default();
             table.add_row([name, pid, url]);
         }
-        let (options, url, program) = (
-            self.plan.client_options(),
-            self.plan.broker_url(1),
-            program(),
-        );
+        let options = self.plan.client_options();
+        let url = self.plan.broker_url(1);
+        let program = program();
         // The brokers inherited this process's `PUBSUB_AUTH`, so it shows whether they require a
         // token.
         let closed = std::env::var("PUBSUB_AUTH").is_ok_and(|mode| mode == "on");

@@ -134,10 +134,8 @@ fn shown(all: &[TenantDescription]) -> String {
     if all.is_empty() {
         return "no tenants; create one with `pubsub tenant set`".to_owned();
     }
-    let (number, per_second) = (
-        |count: u64| count.to_string(),
-        |bytes| format!("{}/s", readable(bytes)),
-    );
+    let number = |count: u64| count.to_string();
+    let per_second = |bytes| format!("{}/s", readable(bytes));
     let mut rows = table(&["tenant", "quota", "used", "limit"]);
     for TenantDescription {
         name,

@@ -167,7 +167,8 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         manifest.rename(name);
     }
     if args.no_grants {
-        (manifest.grants, manifest.tenants) = (None, None);
+        manifest.grants = None;
+        manifest.tenants = None;
     }
     warn_of_omissions(&manifest);
     let bytes = manifest.files().map(|file| file.bytes).sum();
@@ -250,7 +251,8 @@ impl<'a> Restore<'a> {
             async move { (target, groups, self.finish(*target, groups).await) }
         });
         let mut finishing = futures::stream::iter(finishing).buffered(AT_ONCE);
-        let (mut topics, mut restored_groups) = (Vec::new(), BTreeSet::new());
+        let mut topics = Vec::new();
+        let mut restored_groups = BTreeSet::new();
         while let Some((target, groups, failed)) = finishing.next().await {
             if failed.is_empty() {
                 topics.push(outcome(*target));
@@ -262,15 +264,13 @@ impl<'a> Restore<'a> {
         }
         // Tenants and grants are restored last, so that no application can publish to a topic that
         // is not restored yet, and no quota rejects the restored records.
-        let (admin, mut restored) = (
-            self.client.admin(),
-            Restored {
-                topics,
-                groups: restored_groups.len(),
-                grants: 0,
-                tenants: 0,
-            },
-        );
+        let admin = self.client.admin();
+        let mut restored = Restored {
+            topics,
+            groups: restored_groups.len(),
+            grants: 0,
+            tenants: 0,
+        };
         if let Some(file) = &self.manifest.tenants {
             let names = self.manifest.topics.iter().map(|topic| topic.name.as_str());
             let unfinished: Vec<_> = names.filter(|name| failures.has(name)).collect();
@@ -290,8 +290,10 @@ impl<'a> Restore<'a> {
 
     /// Determines how each topic can be restored, and creates the topic.
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
-        let (backup, admin) = (Backup::new(&self.client), self.client.admin());
-        let (mut targets, mut too_old) = (Vec::new(), false);
+        let backup = Backup::new(&self.client);
+        let admin = self.client.admin();
+        let mut targets = Vec::new();
+        let mut too_old = false;
         let is_plain = self.manifest.version == FORMAT_PLAIN;
         for topic in &self.manifest.topics {
             // An empty import changes nothing, and shows whether imports are supported and allowed.
@@ -358,10 +360,8 @@ impl<'a> Restore<'a> {
         };
         let offsets = logs().map(|(_, log)| log.end - log.start).sum();
         let template = "{bar:30} {pos} of {len} offsets restored, {per_sec}, {eta} left";
-        let (origin, bar) = (
-            self.origin,
-            &progress(self.args.quiet, Some(offsets), template),
-        );
+        let origin = self.origin;
+        let bar = &progress(self.args.quiet, Some(offsets), template);
         let fills = logs().map(
             |(
                 &Target {
@@ -393,8 +393,8 @@ impl<'a> Restore<'a> {
                 filled.map_err(|failure| (topic, failure))
             },
         );
-        let (mut fills, mut responds) =
-            (futures::stream::iter(fills).buffer_unordered(AT_ONCE), true);
+        let mut fills = futures::stream::iter(fills).buffer_unordered(AT_ONCE);
+        let mut responds = true;
         while responds && let Some(filled) = fills.next().await {
             if let Err((topic, failure)) = filled {
                 failures.add(&topic.name, failure);
@@ -415,7 +415,9 @@ impl<'a> Restore<'a> {
         }: Target<'a>,
         groups: &[&SavedGroup],
     ) -> Failures {
-        let (backup, admin, origin) = (Backup::new(&self.client), self.client.admin(), self.origin);
+        let backup = Backup::new(&self.client);
+        let admin = self.client.admin();
+        let origin = self.origin;
         let mut failures = Failures::default();
         let finished = async {
             state::import_progress(&backup, origin, topic, &mut failures).await?;
@@ -467,7 +469,8 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
             return Ok(found.config.owner.is_some());
         }
         Ok(found) => {
-            let (has, wants) = (found.partitions.len(), topic.logs.len());
+            let has = found.partitions.len();
+            let wants = topic.logs.len();
             let text = format!(
                 "the topic already exists with {has} partition(s), but in the backup it has {wants}"
             );

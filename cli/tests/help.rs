@@ -71,7 +71,8 @@ fn the_help_of_every_command_is_as_recorded() {
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut expected = BTreeSet::new();
     for path in commands() {
-        let (text, file) = (help(&path, "--help"), golden(&path));
+        let text = help(&path, "--help");
+        let file = golden(&path);
         if update {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(&file, &text).unwrap();

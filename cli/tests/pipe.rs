@@ -384,8 +384,10 @@ fn refusal(status: StatusCode, code: &str) -> Response {
 /// Publishes a line to each of two partitions. The first request is rejected once the second has
 /// arrived. The second gets the response from `answer`.
 async fn publish_to_two(answer: fn() -> Response) -> Output {
-    let (first, second) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (count, asked) = (Arc::new(AtomicUsize::new(0)), Arc::clone(&first));
+    let first = Arc::new(Notify::new());
+    let second = Arc::new(Notify::new());
+    let count = Arc::new(AtomicUsize::new(0));
+    let asked = Arc::clone(&first);
     let publish = async move || {
         if count.fetch_add(1, Ordering::SeqCst) > 0 {
             second.notify_one();

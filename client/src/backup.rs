@@ -69,7 +69,8 @@ impl Backup {
             let value = answer.header(name).and_then(|text| text.parse().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
-        let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());
+        let mut batches = Vec::new();
+        let mut bytes = answer.body.clone();
         while !bytes.is_empty() {
             let batch =
                 Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;

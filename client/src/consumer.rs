@@ -458,7 +458,8 @@ impl Consumer {
             match at {
                 Ok(at) => {
                     if let Some(offset) = self.places.resumes(&partition) {
-                        let (topic, partition) = (&self.config.topic, partition.partition);
+                        let topic = &self.config.topic;
+                        let partition = partition.partition;
                         tracing::info!(%topic, partition, offset, "the consumer resumed at the committed offset; the requested start position was ignored");
                         self.resumed.insert(partition, offset);
                     }

@@ -89,7 +89,8 @@ impl EventStream {
             match tokio::time::timeout(SILENCE_MAX, open.response.chunk()).await {
                 Ok(Ok(Some(chunk))) if open.lines.take(&chunk) => {}
                 Ok(Ok(_) | Err(_)) | Err(_) => {
-                    let (broker, life) = (open.broker.clone(), open.since.elapsed());
+                    let broker = open.broker.clone();
+                    let life = open.since.elapsed();
                     self.open = None;
                     if life < LIFE_MIN {
                         self.transport.pass_over(&broker).await;

@@ -92,8 +92,10 @@ impl PartitionLog {
                 .and_then(|text| text.parse::<Offset>().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
-        let (high_watermark, log_end) = (number(HIGH_WATERMARK_HEADER)?, number(LOG_END_HEADER)?);
-        let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());
+        let high_watermark = number(HIGH_WATERMARK_HEADER)?;
+        let log_end = number(LOG_END_HEADER)?;
+        let mut batches = Vec::new();
+        let mut bytes = answer.body.clone();
         while bytes.len() >= HEADER_BYTES {
             let batch =
                 Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;

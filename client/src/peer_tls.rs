@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn who_has_the_secret_is_known_also_while_it_changes() {
-        let (old, new) = (tls(OLD, None), tls(NEW, None));
+        let old = tls(OLD, None);
+        let new = tls(NEW, None);
         assert_eq!(greet(&old, &old), Ok(()));
         let refused = greet(&old, &new).unwrap_err();
         assert!(is_other_secret(&std::io::Error::other(refused)));

@@ -79,10 +79,8 @@ impl Admin {
         group: &str,
         mut request: RedriveRequest,
     ) -> Result<Redriven, CallError> {
-        let (path, mut total) = (
-            format!("/groups/{}/redrive", segment(group)),
-            Redriven::new(group, &request.topic),
-        );
+        let path = format!("/groups/{}/redrive", segment(group));
+        let mut total = Redriven::new(group, &request.topic);
         loop {
             total.merge(
                 self.transport

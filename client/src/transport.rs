@@ -411,7 +411,9 @@ impl Transport {
         let mut backoff =
             Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
         let request_id = self.ids.next();
-        let (mut tries, mut unknown_tries, mut round) = (0_u32, 0_u32, 0_usize);
+        let mut tries = 0_u32;
+        let mut unknown_tries = 0_u32;
+        let mut round = 0_usize;
         // The rejection from the last broker that was reached, if another broker might accept the
         // request.
         let mut refusal = None;
@@ -461,7 +463,8 @@ impl Transport {
                 }
                 Verdict::NotHere(problem) => refusal = Some((broker.clone(), problem)),
                 Verdict::SlowDown { at_least: asked } => {
-                    (at_least, refusal) = (asked, None);
+                    at_least = asked;
+                    refusal = None;
                     round = usize::MAX - 1;
                 }
             }
@@ -506,7 +509,8 @@ impl Transport {
     ) -> Result<Answer, Failure> {
         let within = request.patience.unwrap_or(self.config.answer_timeout);
         let response = self.exchange(broker, request, request_id, within).await?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let Some(body) = read_body(response)
             .await
             .map_err(|error| self.disconnected(broker, &error))?

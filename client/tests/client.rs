@@ -106,7 +106,8 @@ fn change() -> Request {
 #[tokio::test]
 async fn a_broker_that_is_not_there_is_passed_over_and_not_asked_first_again() {
     let (router, count) = counted(|| Json(json!({})).into_response());
-    let (dead, alive) = (nobody().await, serve(router).await);
+    let dead = nobody().await;
+    let alive = serve(router).await;
     let client = client(&[&dead, &alive]);
     let answer = client.transport().send(change()).await.unwrap();
     assert_eq!(
@@ -122,7 +123,8 @@ async fn a_broker_that_cannot_serve_now_is_passed_over() {
     let (refusing, refusals) =
         counted(|| problem(Problem::of(ProblemCode::NotEnoughReplicas, "later")));
     let (router, _) = counted(|| Json(json!({})).into_response());
-    let (first, second) = (serve(refusing).await, serve(router).await);
+    let first = serve(refusing).await;
+    let second = serve(router).await;
     let answer = client(&[&first, &second])
         .transport()
         .send(change())
@@ -201,7 +203,8 @@ async fn a_503_that_no_broker_wrote_leaves_the_outcome_unknown() {
 #[tokio::test]
 async fn a_read_that_is_refused_after_a_lost_answer_is_refused() {
     let (router, _) = counted(|| problem(Problem::of(ProblemCode::TopicNotFound, "")));
-    let (first, second) = (hangs_up(Arc::default()).await, serve(router).await);
+    let first = hangs_up(Arc::default()).await;
+    let second = serve(router).await;
     let error = client(&[&first, &second])
         .transport()
         .send(Request::get("/x"))
@@ -508,7 +511,8 @@ async fn a_gap_that_every_broker_finds_in_the_sequence_is_closed_by_a_higher_epo
     let gap = move |_| {
         (state.load(Ordering::SeqCst) == 0).then(|| Problem::of(ProblemCode::OutOfOrder, ""))
     };
-    let (dead, url) = (nobody().await, serve(sequenced(&seen, gap)).await);
+    let dead = nobody().await;
+    let url = serve(sequenced(&seen, gap)).await;
     let config = ProducerConfig {
         partition: Some(2),
         ..ProducerConfig::default()
@@ -598,8 +602,10 @@ async fn a_key_goes_where_it_belongs_soon_after_partitions_were_added() {
 
 #[tokio::test]
 async fn records_that_wait_for_the_number_of_partitions_fail_together() {
-    let (asked, answers) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
-    let (counter, gate) = (Arc::clone(&asked), Arc::clone(&answers));
+    let asked = Arc::new(AtomicUsize::new(0));
+    let answers = Arc::new(Semaphore::new(0));
+    let counter = Arc::clone(&asked);
+    let gate = Arc::clone(&answers);
     let describe = async move || {
         counter.fetch_add(1, Ordering::SeqCst);
         gate.acquire().await.unwrap().forget();
@@ -689,8 +695,10 @@ async fn a_publish_waits_for_those_before_it_within_its_deadline() {
 
 #[tokio::test]
 async fn the_deadline_of_a_batch_counts_from_its_oldest_record() {
-    let (asked, answers) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
-    let (counter, gate) = (Arc::clone(&asked), Arc::clone(&answers));
+    let asked = Arc::new(AtomicUsize::new(0));
+    let answers = Arc::new(Semaphore::new(0));
+    let counter = Arc::clone(&asked);
+    let gate = Arc::clone(&answers);
     let publish = async move || {
         if counter.fetch_add(1, Ordering::SeqCst) > 0 {
             return problem(Problem::of(ProblemCode::Unavailable, ""));
@@ -854,7 +862,8 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
         .extend((0..20).map(|number| json!(number)));
     let polls = Arc::new(AtomicUsize::new(0));
     let joins = Arc::new(AtomicUsize::new(0));
-    let (counted_polls, counted_joins) = (Arc::clone(&polls), Arc::clone(&joins));
+    let counted_polls = Arc::clone(&polls);
+    let counted_joins = Arc::clone(&joins);
     let subscribe = move || {
         counted_joins.fetch_add(1, Ordering::SeqCst);
         // Nothing was committed, so a coordinator that lost the member would restart it at
@@ -1367,7 +1376,8 @@ async fn long_work_on_one_batch_is_no_failure_of_the_next_poll() {
         }
         {
             let mut group = group.lock().unwrap();
-            (group.epoch, group.silent) = (1, Vec::new());
+            group.epoch = 1;
+            group.silent = Vec::new();
         }
         pass(Duration::from_secs(60)).await;
         assert_eq!(next_records(&mut consumer).await, (1, vec![0, 1, 2]));
@@ -1492,10 +1502,8 @@ async fn a_partition_whose_start_nobody_knows_is_taken_up_later() {
 #[tokio::test]
 async fn a_broker_that_lets_go_of_its_readers_is_left() {
     let log = Log::default();
-    let (first, second) = (
-        serve(broker(&log, 1, Vec::new())).await,
-        serve(broker(&log, 2, Vec::new())).await,
-    );
+    let first = serve(broker(&log, 1, Vec::new())).await;
+    let second = serve(broker(&log, 2, Vec::new())).await;
     let mut consumer = client(&[&first, &second])
         .consumer(ConsumerConfig::anonymous("t"))
         .await
@@ -1511,7 +1519,8 @@ async fn a_stream_of_events_that_ends_at_once_is_opened_at_another_broker() {
     let (stopping, _) = counted(|| "id: 1-a-5\n\nretry: 500\n\n".into_response());
     let event = "id: 2-b-1\nevent: topic_created\ndata: {\"id\":\"2-b-1\",\"at_ms\":0,\"event\":\"topic_created\"}\n\n";
     let (well, _) = counted(move || event.into_response());
-    let (first, second) = (serve(stopping).await, serve(well).await);
+    let first = serve(stopping).await;
+    let second = serve(well).await;
     let mut events = client(&[&first, &second]).admin().follow_events(None);
     let observed = tokio::time::timeout(Duration::from_secs(30), events.next()).await;
     assert!(

@@ -49,7 +49,8 @@ impl Queue {
 
     /// Returns all verdicts that were received, as kind, receipts and reason.
     fn said(&self) -> Vec<(String, Vec<String>, Option<String>)> {
-        let (takes, acks) = (self.takes.lock().unwrap(), self.acks.lock().unwrap());
+        let takes = self.takes.lock().unwrap();
+        let acks = self.acks.lock().unwrap();
         let mut said = Vec::new();
         for body in takes.iter().chain(acks.iter()) {
             for what in ["done", "retry", "dead", "renew", "back"] {
@@ -335,7 +336,8 @@ async fn a_worker_that_is_stopped_finishes_what_runs_and_takes_no_more() {
             ..WorkConfig::new("t", "g")
         })
         .await;
-    let (running, stop) = (Barrier::new(2), Notify::new());
+    let running = Barrier::new(2);
+    let stop = Notify::new();
     let handler = async |_| {
         running.wait().await;
         stop.notify_one();

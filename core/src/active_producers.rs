@@ -59,12 +59,14 @@ impl ActiveProducer {
                     Some(producer.first_sequence.wrapping_add(count).wrapping_sub(1) & 0x7fff_ffff)
                 }
             };
-            (it.producer, it.last_timestamp_ms) = (writer, timestamp_ms);
+            it.producer = writer;
+            it.last_timestamp_ms = timestamp_ms;
             it.has_marker |= producer.is_of_markers();
         }
         for (producer, first_offset) in open {
             let it = all.entry(producer.id).or_insert(new(producer));
-            (it.producer, it.open_since) = (producer, Some(first_offset));
+            it.producer = producer;
+            it.open_since = Some(first_offset);
         }
         all.into_values().collect()
     }

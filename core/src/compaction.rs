@@ -144,7 +144,9 @@ impl Compaction {
     ) -> Result<Fate, BatchError> {
         let is_marker = batch.is_marker();
         if is_marker && batch.base_offset() >= self.settled {
-            (self.deletions, self.records, self.gap) = (self.deletions + 1, self.records + 1, None);
+            self.deletions = self.deletions + 1;
+            self.records = self.records + 1;
+            self.gap = None;
             return Ok(Fate::Stays);
         }
         let mut deletions = 0;
@@ -198,7 +200,8 @@ mod tests {
     type Shape = Vec<Vec<(u8, bool)>>;
 
     fn log(shape: &Shape) -> Vec<Batch> {
-        let (mut end, mut log) = (0, Vec::new());
+        let mut end = 0;
+        let mut log = Vec::new();
         for (index, records) in shape.iter().enumerate() {
             let mut builder = BatchBuilder::new();
             for (key, deletes) in records {
@@ -229,7 +232,8 @@ mod tests {
             .iter()
             .filter(|batch| batch.end_offset() > from && batch.end_offset() <= to);
         fresh.for_each(|batch| newest.learn(batch, false).unwrap());
-        let (mut way, mut left) = (Compaction::new(newest, settled), Vec::new());
+        let mut way = Compaction::new(newest, settled);
+        let mut left = Vec::new();
         for batch in log {
             if batch.end_offset() > to {
                 left.push(batch.clone());
@@ -269,7 +273,8 @@ mod tests {
         ) {
             let whole = log(&shape);
             let place = |index: usize| whole.get(index).map_or(whole.last().unwrap().end_offset(), Batch::base_offset);
-            let (once, twice) = (place(first.min(second)), place(first.max(second)));
+            let once = place(first.min(second));
+            let twice = place(first.max(second));
             let after_one = compact(&whole, (0, once), 0);
             let after_two = compact(&after_one, (once, twice), settled.min(once));
             let all = records(&whole);

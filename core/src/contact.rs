@@ -124,7 +124,8 @@ impl Detached {
     /// case if all of the partitions are stale here. If only some are stale, it is the case only if
     /// other brokers are known to be serving without this one.
     pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
-        let (mut has_stale, mut has_current) = (false, false);
+        let mut has_stale = false;
+        let mut has_current = false;
         for entry in entries {
             match self.is_stale(entry) {
                 true => has_stale = true,
@@ -333,7 +334,8 @@ mod tests {
 
     #[test]
     fn contact_takes_a_response_of_the_controller_and_not_only_its_heartbeats() {
-        let (mut contact, local) = (Contact::new(ME, Rules::default()), local(Some(CONTROLLER)));
+        let mut contact = Contact::new(ME, Rules::default());
+        let local = local(Some(CONTROLLER));
 
         for response in [Some(membership(5, &ALL, true)), None] {
             assert!(run(&mut contact, &local, &[]).is_some());

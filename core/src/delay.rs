@@ -155,10 +155,8 @@ impl Delays {
         self.log.add(record.offset, bytes);
         match Entry::of(record) {
             Entry::Wait(wait) => {
-                let (due_ms, wall_ms) = (
-                    wait.due_ms(record.timestamp_ms),
-                    self.steady_wall(now, wall_ms),
-                );
+                let due_ms = wait.due_ms(record.timestamp_ms);
+                let wall_ms = self.steady_wall(now, wall_ms);
                 let before = wait.instead_of.and_then(|offset| self.forget(offset));
                 let left_ms = due_ms.saturating_sub(wall_ms);
                 let held = Held {
@@ -247,7 +245,8 @@ impl Delays {
     pub fn cancel(&self, requests: &[(TopicId, Option<Uuid>)]) -> (Vec<Offset>, Vec<Cancelled>) {
         let mut offsets = BTreeSet::new();
         let results = requests.iter().map(|(topic, id)| {
-            let (mut result, before) = (Cancelled::default(), offsets.len());
+            let mut result = Cancelled::default();
+            let before = offsets.len();
             for (offset, held) in self.pending.matching(*topic, *id) {
                 if offsets.len() - before == DELAY_CANCEL_MAX {
                     result.more = true;
@@ -271,7 +270,8 @@ impl Delays {
         layout: impl Fn(TopicId) -> Option<(u32, Partitioner)>,
     ) -> Vec<Action> {
         self.wake(now);
-        let (mut actions, mut claims) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut claims = Vec::new();
         let turns = self.turns.iter().take_while(|(turn, _)| *turn <= now);
         let turns: Vec<_> = turns
             .take(DELAY_DELIVERIES_MAX - self.in_flight)
@@ -344,7 +344,8 @@ impl Delays {
                 lane.failures.saturating_add(1),
             ),
         };
-        (lane.turn, lane.failures) = (Some(turn), failures);
+        lane.turn = Some(turn);
+        lane.failures = failures;
         self.turns.insert((turn, to));
         self.in_flight -= 1;
         match outcome {
@@ -401,7 +402,8 @@ impl Delays {
     /// the log is much larger than the pending data. Stops at the first record whose offset is
     /// referenced by a delivery in flight or by a new claim.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
-        let (mut moves, mut bytes) = (Vec::new(), 0);
+        let mut moves = Vec::new();
+        let mut bytes = 0;
         if self.log.bytes <= 2 * self.pending.bytes() + DELAY_LOG_SPARE_BYTES {
             return moves;
         }

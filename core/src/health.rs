@@ -242,7 +242,8 @@ impl Monitor {
                 && self.steady < episode.seen_at + FORGET_MS
         });
 
-        let (steady, timeout) = (self.steady, self.time_of(MISSED_REPORTS));
+        let steady = self.steady;
+        let timeout = self.time_of(MISSED_REPORTS);
         for (id, entry) in image
             .brokers
             .iter()
@@ -258,7 +259,8 @@ impl Monitor {
             };
             let member = self.members.entry(*id).or_insert(new);
             if member.is_alive != is_alive {
-                (member.is_alive, member.unsettled_at) = (is_alive, steady);
+                member.is_alive = is_alive;
+                member.unsettled_at = steady;
             }
             if steady > member.heard_at + timeout {
                 member.report = None;
@@ -301,7 +303,8 @@ impl Monitor {
     }
 
     fn assess(&mut self, image: &Image) {
-        let (mut faults, mut handicaps) = (BTreeSet::new(), BTreeSet::new());
+        let mut faults = BTreeSet::new();
+        let mut handicaps = BTreeSet::new();
         for (broker, report) in self.reports() {
             let states = [
                 (Cause::DiskStalled, self.is_stalled(report)),

@@ -41,7 +41,8 @@ impl Aborted {
     /// duplicates. Duplicates must be avoided because librdkafka removes one entry for each marker,
     /// and would apply the remaining entry to the producer's next transaction.
     pub fn among(batches: &[Batch], is_aborted: impl Fn(&Batch) -> bool) -> Vec<Self> {
-        let (mut listed, mut all) = (BTreeSet::new(), Vec::new());
+        let mut listed = BTreeSet::new();
+        let mut all = Vec::new();
         for batch in batches {
             match batch.transaction() {
                 Some((producer, Part::Records))

@@ -200,7 +200,9 @@ impl<'a> Head<'a> {
     /// See [`HeadError`].
     pub fn read(frame: &'a [u8]) -> Result<(Self, Reader<'a>), HeadError> {
         let mut reader = Reader::new(frame, false);
-        let (number, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
+        let number = reader.i16()?;
+        let version = reader.i16()?;
+        let correlation = reader.i32()?;
         let known = Api::ALL.into_iter().find(|(api, ..)| *api as i16 == number);
         let Some((api, oldest, newest, flexible_from)) = known else {
             return Err(HeadError::Unknown {

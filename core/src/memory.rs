@@ -283,7 +283,8 @@ impl Responses {
             });
         let mut due: Vec<_> = due.filter(|(at, ..)| *at <= now).collect();
         due.sort_unstable();
-        let (mut unsent, mut stalled) = (self.unsent, Vec::new());
+        let mut unsent = self.unsent;
+        let mut stalled = Vec::new();
         for (_, id, bytes) in due {
             if unsent <= CONGESTED_BYTES {
                 break;
@@ -427,7 +428,8 @@ mod tests {
         fn leases_stay_within_the_budget_and_return_all_of_it(
             steps in prop::collection::vec((0..4_u8, 0..3_usize, any::<prop::sample::Index>(), 0..=READ_BYTES), 0..400),
         ) {
-            let (mut responses, mut ids) = (Responses::default(), Vec::new());
+            let mut responses = Responses::default();
+            let mut ids = Vec::new();
             for (now, (step, priority, index, bytes)) in (0..).step_by(50).zip(steps) {
                 match step {
                     2 if !ids.is_empty() => {

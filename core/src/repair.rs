@@ -20,10 +20,8 @@ pub fn fitted(
     epochs: &[(LeaderEpoch, Offset)],
     rules: Rules,
 ) -> Option<Batch> {
-    let (epoch, span) = (
-        batch.leader_epoch(),
-        batch.base_offset()..batch.end_offset(),
-    );
+    let epoch = batch.leader_epoch();
+    let span = batch.base_offset()..batch.end_offset();
     let index = epochs
         .iter()
         .rposition(|(_, start)| *start <= wanted.start)?;
@@ -87,7 +85,8 @@ impl Coverage {
             return None;
         }
 
-        let (mut held, mut lacking) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut lacking = Vec::new();
         for (at, topic, entry) in image
             .partitions()
             .filter(|(_, _, entry)| entry.replicas.contains(&corrupt))

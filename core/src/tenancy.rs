@@ -138,7 +138,8 @@ mod tests {
             let stored = |tenant, sent| {
                 Batch::decode(scoped_batch(tenant, batch(Some(sent))).bytes().clone()).unwrap().producer().unwrap()
             };
-            let (a, b) = (stored("a", sent), stored("b", sent));
+            let a = stored("a", sent);
+            let b = stored("b", sent);
             prop_assert_eq!(a, Producer { id: stored("a", Producer { epoch: 4, ..sent }).id, ..sent });
             prop_assert!(a.id != b.id && a.id != id && a.is_kafka() == is_kafka);
             prop_assert_ne!(stored("b", a).id, a.id, "knowing the stored id does not help");

@@ -39,7 +39,8 @@ impl Listener {
                     accepted = axum::serve::Listener::accept(&mut plain) => accepted,
                     () = greeted.closed() => return,
                 };
-                let (greeted, acceptor) = (greeted.clone(), acceptor.clone());
+                let greeted = greeted.clone();
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move {
                     let greeting = tokio::time::timeout(GREETING, greet(stream, acceptor)).await;
                     if let Ok(Ok(stream)) = greeting {

@@ -153,7 +153,8 @@ impl Task {
     }
 
     fn register(&mut self, endpoint: DiscoveryEndpoint) -> RegisterReply {
-        let (broker, peer_url) = (endpoint.broker_id, endpoint.peer_url());
+        let broker = endpoint.broker_id;
+        let peer_url = endpoint.peer_url();
         let api_base = endpoint.api_base.clone();
         let outcome = self.registry.register(self.now(), endpoint)?;
         self.metrics.registered(&outcome);

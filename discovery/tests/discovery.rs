@@ -146,7 +146,8 @@ async fn get(discovery: &Discovery, path: &str) -> reqwest::Response {
 #[tokio::test]
 async fn a_new_broker_is_announced_to_all() {
     let discovery = start(None).await;
-    let (mut first, mut second) = (Listener::start(1).await, Listener::start(2).await);
+    let mut first = Listener::start(1).await;
+    let mut second = Listener::start(2).await;
     let reply = register(&discovery, &first.endpoint).await;
     assert_eq!(
         reply.genesis_voters,

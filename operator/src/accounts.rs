@@ -97,7 +97,9 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
         token_file,
         sent: None,
     };
-    let (mut logged, mut failing, mut wait) = (None, BTreeSet::new(), CATCH_UP);
+    let mut logged = None;
+    let mut failing = BTreeSet::new();
+    let mut wait = CATCH_UP;
     loop {
         let mut until_pass = std::pin::pin!(events.by_ref().take_until(tokio::time::sleep(wait)));
         while let Some((index, event)) = until_pass.next().await {

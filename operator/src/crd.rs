@@ -508,7 +508,8 @@ mod tests {
 
     #[test]
     fn every_column_shows_a_field_that_exists_and_has_its_type() {
-        let (version, schema) = (version(), schema());
+        let version = version();
+        let schema = schema();
         let columns = version["additionalPrinterColumns"].as_array().unwrap();
         assert_eq!(columns.len(), 12);
         for column in columns {

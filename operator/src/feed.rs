@@ -200,7 +200,8 @@ mod tests {
             leads: 0,
             holds: 0,
         };
-        let (up, down) = (BrokerStanding::Active, BrokerStanding::Fenced);
+        let up = BrokerStanding::Active;
+        let down = BrokerStanding::Fenced;
         let taken = Taken::default();
         let of = |place: &Option<TakenBroker>| place.as_ref().map(|place| place.broker.clone());
         // One lane started while the first broker was down, and the other after it came back.

@@ -53,10 +53,8 @@ pub(crate) struct Grants {
 
 impl Grants {
     pub(crate) fn new(context: Arc<Context>, brokers: Client) -> Self {
-        let (home, mut watched) = (
-            context.config.place.namespace.clone(),
-            context.config.place.watched.clone(),
-        );
+        let home = context.config.place.namespace.clone();
+        let mut watched = context.config.place.watched.clone();
         if let Watched::Namespaces(names) = &mut watched {
             names.insert(home.clone());
         }
@@ -99,7 +97,8 @@ impl Grants {
     /// Reconciles all Grants once. Until the tenants are known, only the operator's namespace is
     /// handled.
     async fn pass(&self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
-        let (home, none) = (&self.home, Tenancy::default());
+        let home = &self.home;
+        let none = Tenancy::default();
         let scope = tenancy.map_or_else(
             || Watched::Namespaces([home.clone()].into()),
             |_| self.watched.clone(),
@@ -175,7 +174,8 @@ impl Grants {
                 .map(|name| (Api::namespaced(kube(), name), *name == self.home))
                 .collect(),
         };
-        let (mut objects, mut unreadable) = (Vec::new(), BTreeSet::new());
+        let mut objects = Vec::new();
+        let mut unreadable = BTreeSet::new();
         for (api, is_needed) in apis {
             let listed = match api.list(&ListParams::default()).await {
                 // Skip this namespace. The watch already reports the failure, and the namespace's
@@ -261,10 +261,8 @@ impl Grants {
         verdict: Verdict,
         was_known: bool,
     ) -> anyhow::Result<()> {
-        let (before, generation) = (
-            object.status.clone().unwrap_or_default(),
-            object.metadata.generation,
-        );
+        let before = object.status.clone().unwrap_or_default();
+        let generation = object.metadata.generation;
         let namespace = object.namespace().unwrap_or_default();
         // Avoid overwriting the status of an ignored object, because the operator of another Helm
         // release may have written it. The exception is a grant that this operator had applied: the

@@ -118,7 +118,8 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
 /// when it is deleted and recreated. A human user has none.
 async fn account(client: kube::Client) -> Result<Option<String>, LeaseError> {
     let api: Api<SelfSubjectReview> = Api::all(client);
-    let (params, review) = (PostParams::default(), SelfSubjectReview::default());
+    let params = PostParams::default();
+    let review = SelfSubjectReview::default();
     let asked = tokio::time::timeout(ANSWER_TIMEOUT, api.create(&params, &review)).await;
     let user = asked
         .map_err(|_| LeaseError::Timeout)??

@@ -190,7 +190,8 @@ mod tests {
             ("2026-01-01T00:00:00Z", "b", "?", "a", true),
         ];
         for (one, uid, other, other_uid, first) in cases {
-            let (one, other) = (owner(one, uid), owner(other, other_uid));
+            let one = owner(one, uid);
+            let other = owner(other, other_uid);
             assert_eq!(one.goes_before(&other, None), first, "{one:?} {other:?}");
             assert_eq!(
                 other.goes_before(&one, None),
@@ -206,10 +207,8 @@ mod tests {
 
     #[test]
     fn of_two_objects_of_one_second_the_one_that_has_the_topic_keeps_it() {
-        let (lower, higher) = (
-            owner("2026-01-01T00:00:00Z", "a"),
-            owner("2026-01-01T00:00:00Z", "b"),
-        );
+        let lower = owner("2026-01-01T00:00:00Z", "a");
+        let higher = owner("2026-01-01T00:00:00Z", "b");
         for (holder, first) in [
             (None, true),
             (Some("a"), true),

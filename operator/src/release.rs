@@ -193,10 +193,8 @@ fn is_held(object: &ObjectMeta, except: &[String]) -> bool {
 
 /// Removes the finalizer from an object, and returns whether the object still existed.
 async fn let_go(kube: &kube::Client, object: ObjectMeta) -> anyhow::Result<bool> {
-    let (name, namespace) = (
-        object.name.unwrap_or_default(),
-        object.namespace.unwrap_or_default(),
-    );
+    let name = object.name.unwrap_or_default();
+    let namespace = object.namespace.unwrap_or_default();
     let mut finalizers = object.finalizers.unwrap_or_default();
     finalizers.retain(|finalizer| finalizer != FINALIZER);
     let patch = json!({"metadata": {"uid": object.uid, "finalizers": finalizers}});
@@ -369,7 +367,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_refusal_that_names_the_cause_says_that_a_namespace_is_ending() {
-        let (watched, text) = (Watched::All, String::new);
+        let watched = Watched::All;
+        let text = String::new;
         let place = Installation {
             watched,
             namespace: "n".to_owned(),

@@ -46,7 +46,8 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
             )
         })?;
     let address = listener.local_addr().context("read the bound address")?;
-    let (metrics, pulse) = (Arc::new(Metrics::default()), Arc::new(Pulse::default()));
+    let metrics = Arc::new(Metrics::default());
+    let pulse = Arc::new(Pulse::default());
     let probes = Probes::new(Arc::clone(&metrics), Arc::clone(&pulse));
     // Serve probes until the very end, so that a terminating pod is not considered dead.
     let served = CancellationToken::new();

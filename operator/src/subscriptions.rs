@@ -98,7 +98,8 @@ impl Subscriptions {
                     failures = if self.reconcile_all().await { 0 } else { failures + 1 };
                     let resync = self.context.config.resync;
                     let usual = if failures == 0 { resync } else { AGAIN.ceiling(failures - 1).min(resync) };
-                    let (now, age) = (Instant::now(), self.context.config.observation_age + MOMENT);
+                    let now = Instant::now();
+                    let age = self.context.config.observation_age + MOMENT;
                     let stale = self.entries.values().filter_map(|entry| Some(entry.observed_at? + age));
                     let stale_at = stale.filter(|at| *at > now).min();
                     next = next_poll(now, jittered(usual, rand::random()), stale_at);
@@ -141,7 +142,8 @@ impl Subscriptions {
                     .as_ref()
                     .is_some_and(|before| what(before) == what(&entry));
                 if let Some(before) = before.filter(|before| what(before).0 == what(&entry).0) {
-                    (entry.observed_at, entry.written_at) = (before.observed_at, before.written_at);
+                    entry.observed_at = before.observed_at;
+                    entry.written_at = before.written_at;
                     entry.was_served |= before.was_served;
                 }
                 self.entries.insert(key, entry);

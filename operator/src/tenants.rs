@@ -199,7 +199,8 @@ impl Tenants {
     }
 
     async fn apply(&self, object: &Tenant) -> Result<Verdict, CallError> {
-        let (name, admin) = (object.name_any(), self.brokers.admin());
+        let name = object.name_any();
+        let admin = self.brokers.admin();
         let found = match admin.tenant(&name).await {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,

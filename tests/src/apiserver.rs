@@ -430,7 +430,8 @@ impl Operator {
         let dir = space.server.dir().join(crate::cluster::topic::unique(name));
         std::fs::create_dir_all(&dir).expect("a directory for the operator");
         let watchdog: Arc<Watchdog> = Watchdog::start(&dir).expect("the watchdog starts");
-        let (brokers, port_text) = (brokers.join(","), port.to_string());
+        let brokers = brokers.join(",");
+        let port_text = port.to_string();
         let kubeconfig = space.server.kubeconfig.display().to_string();
         // If a variable appears twice, the last value wins.
         let variables: Vec<(String, String)> = [

@@ -114,16 +114,17 @@ impl Cluster {
     }
 
     fn add_place(&self, id: u32) {
-        let (http, peer) = (ports::free(), ports::free());
-        let (mut api_base, mut peer_base) = (format!("http://{http}"), format!("http://{peer}"));
+        let http = ports::free();
+        let peer = ports::free();
+        let mut api_base = format!("http://{http}");
+        let mut peer_base = format!("http://{peer}");
         if let Some(proxies) = &self.proxies {
-            let (api_proxy, peer_proxy) = (ports::free(), ports::free());
+            let api_proxy = ports::free();
+            let peer_proxy = ports::free();
             proxies.add(id, api_proxy, http).expect("a free port");
             proxies.add(id, peer_proxy, peer).expect("a free port");
-            (api_base, peer_base) = (
-                format!("http://{api_proxy}"),
-                format!("http://{peer_proxy}"),
-            );
+            api_base = format!("http://{api_proxy}");
+            peer_base = format!("http://{peer_proxy}");
         }
         let data = self.dir.path().join(format!("data{id}"));
         let log = self.dir.path().join(format!("broker{id}.log"));
@@ -443,7 +444,8 @@ impl Cluster {
 
     /// Waits until one broker is ready.
     pub async fn wait_broker_ready(&self, id: u32) {
-        let (http, url) = (Http::new(), format!("{}/readyz", self.url(id)));
+        let http = Http::new();
+        let url = format!("{}/readyz", self.url(id));
         eventually(
             &format!("broker {id} is ready"),
             READY_DEADLINE,

@@ -226,7 +226,8 @@ impl Http {
             request = request.body(body);
         }
         let response = request.send().await?;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let body = response.bytes().await?;
         Ok(Answer {
             status,

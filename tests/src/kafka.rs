@@ -206,7 +206,9 @@ impl Connection {
         let mut from = Reader::new(&response, false);
         let _throttle_ms = from.i32()?;
         skip_to_first_partition(&mut from)?;
-        let (code, high_watermark, _last_stable) = (from.i16()?, from.i64()?, from.i64()?);
+        let code = from.i16()?;
+        let high_watermark = from.i64()?;
+        let _last_stable = from.i64()?;
         let _aborted = from.list(|from| Ok((from.i64()?, from.i64()?)))?;
         Ok((
             code,
@@ -223,7 +225,8 @@ impl Connection {
         partition: i32,
         from: i64,
     ) -> anyhow::Result<Vec<Fetched>> {
-        let (mut all, mut next) = (Vec::new(), from);
+        let mut all = Vec::new();
+        let mut next = from;
         loop {
             let (code, high_watermark, batches) = self.fetch(topic, partition, next).await?;
             ensure!(

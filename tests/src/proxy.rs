@@ -93,7 +93,8 @@ impl Proxies {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .push((to, Arc::clone(&gone)));
-        let (callers, faults) = (self.callers.clone(), self.faults.subscribe());
+        let callers = self.callers.clone();
+        let faults = self.faults.subscribe();
         runtime.spawn(async move {
             while let Some(listener) = opened(listen, target).await {
                 // A notification about the broker's previous process may arrive late, so check the
@@ -199,7 +200,8 @@ async fn accept(
     gone: &Arc<Notify>,
 ) {
     while let Ok((inbound, source)) = listener.accept().await {
-        let (faults, gone) = (faults.clone(), Arc::clone(gone));
+        let faults = faults.clone();
+        let gone = Arc::clone(gone);
         let Ok(listen) = inbound.local_addr() else {
             continue;
         };
@@ -397,7 +399,9 @@ mod tests {
 
     #[tokio::test]
     async fn where_nobody_listens_callers_are_refused_and_where_somebody_does_again_they_are_not() {
-        let (proxies, listen, target) = (Proxies::new(), ports::free(), ports::free());
+        let proxies = Proxies::new();
+        let listen = ports::free();
+        let target = ports::free();
         proxies.add(2, listen, target).unwrap();
         TcpStream::connect(listen).await.unwrap_err();
         let listener = TcpListener::bind(target).await.unwrap();
@@ -425,7 +429,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_link_holds_bytes_back_until_it_is_healed_and_other_links_carry_on() {
-        let (proxies, listen, target) = (Proxies::new(), ports::free(), ports::free());
+        let proxies = Proxies::new();
+        let listen = ports::free();
+        let target = ports::free();
         proxies.add(2, listen, target).unwrap();
         proxies.set_process(1, std::process::id());
         let listener = TcpListener::bind(target).await.unwrap();

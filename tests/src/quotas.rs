@@ -55,10 +55,8 @@ impl Team {
     /// All methods of this type panic when a request that must succeed fails.
     pub async fn create(cluster: &Arc<Cluster>, partitions: u32, quotas: Value) -> Self {
         let name = unique("team");
-        let (topic, token) = (
-            format!("{name}.orders"),
-            token_of(Subject::ServiceAccount(format!("{name}/app"))),
-        );
+        let topic = format!("{name}.orders");
+        let token = token_of(Subject::ServiceAccount(format!("{name}/app")));
         let team = Self {
             cluster: Arc::clone(cluster),
             name,
@@ -94,10 +92,8 @@ impl Team {
     /// Replaces the tenant's quotas, and waits until every broker knows them.
     pub async fn set_quotas(&self, quotas: Value) {
         let tenant = json!({"members": {"service_accounts": [format!("{}/*", self.name)]}, "quotas": quotas});
-        let (administrator, operation) = (
-            self.administrator(),
-            format!("PUT /admin/tenants/{}", self.name),
-        );
+        let administrator = self.administrator();
+        let operation = format!("PUT /admin/tenants/{}", self.name);
         eventually("the cluster supports tenants", READY_DEADLINE, async || {
             let answer = administrator.json(1, &operation, &tenant).await;
             ensure!(answer.status == 200, "{answer}");
@@ -110,10 +106,8 @@ impl Team {
 
     /// Waits until `holds` is true of every running broker's description of the tenant.
     pub async fn await_description(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let (administrator, operation) = (
-            self.administrator(),
-            format!("GET /admin/tenants/{}", self.name),
-        );
+        let administrator = self.administrator();
+        let operation = format!("GET /admin/tenants/{}", self.name);
         for via in self
             .cluster
             .ids()
@@ -182,6 +176,8 @@ pub async fn produced(kafka: &mut Connection) -> anyhow::Result<(i16, i64, i32)>
     let response = kafka.receive().await?;
     let mut from = Reader::new(&response, false);
     skip_to_first_partition(&mut from)?;
-    let (code, base_offset, _append_time) = (from.i16()?, from.i64()?, from.i64()?);
+    let code = from.i16()?;
+    let base_offset = from.i64()?;
+    let _append_time = from.i64()?;
     Ok((code, base_offset, from.i32()?))
 }

@@ -87,19 +87,15 @@ impl Server {
     /// # Panics
     /// When it does not start.
     pub async fn start() -> Self {
-        let (program, dir, address) = (
-            program().await,
-            TempDir::new().expect("a directory"),
-            ports::free(),
-        );
+        let program = program().await;
+        let dir = TempDir::new().expect("a directory");
+        let address = ports::free();
         let place = dir.path().to_string_lossy().into_owned();
         let file = format!("{place}/garage.toml");
         std::fs::write(&file, config(&place, ports::free(), address))
             .expect("the configuration is written");
-        let (watchdog, log) = (
-            Watchdog::start(dir.path()).expect("a watchdog"),
-            dir.path().join("garage.log"),
-        );
+        let watchdog = Watchdog::start(dir.path()).expect("a watchdog");
+        let log = dir.path().join("garage.log");
         let process = Process::start_with(
             "garage",
             Path::new(&program),
@@ -158,11 +154,9 @@ impl Gate {
             reached: false,
             open: false,
         }));
-        let (address, target, shared) = (
-            listener.local_addr().expect("an address"),
-            server.address,
-            state.clone(),
-        );
+        let address = listener.local_addr().expect("an address");
+        let target = server.address;
+        let shared = state.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(forward(client, target, shared.clone(), then));
@@ -189,8 +183,8 @@ async fn forward(
     then: Then,
 ) -> std::io::Result<()> {
     let mut server = TcpStream::connect(target).await?;
-    let ((mut requests, mut to_client), (mut responses, mut to_server)) =
-        (client.split(), server.split());
+    let (mut requests, mut to_client) = client.split();
+    let (mut responses, mut to_server) = server.split();
     let upstream = async {
         let mut buffer = vec![0; 1 << 16];
         loop {
@@ -203,8 +197,8 @@ async fn forward(
             if line.starts_with(b"PUT ") && String::from_utf8_lossy(line).contains("/data/") {
                 state.send_modify(|state| {
                     waits = state.uploads == 0;
-                    (state.uploads, state.reached) =
-                        (state.uploads.saturating_sub(1), state.reached || waits);
+                    state.uploads = state.uploads.saturating_sub(1);
+                    state.reached = state.reached || waits;
                 });
             }
             let State { reached, open, .. } = *state.borrow();

@@ -136,7 +136,8 @@ impl fmt::Display for Violation {
         } else {
             Default::default()
         };
-        let (seed, scenario) = (self.seed, self.scenario);
+        let seed = self.seed;
+        let scenario = self.scenario;
         writeln!(f, "repeat: make sim SEED={seed} SCENARIO={scenario}{make}")?;
         write!(
             f,

@@ -59,7 +59,8 @@ impl EventStream {
         let next = async {
             loop {
                 while let Some((block, rest)) = self.text.split_once("\n\n") {
-                    let (block, rest) = (block.to_owned(), rest.to_owned());
+                    let block = block.to_owned();
+                    let rest = rest.to_owned();
                     self.text = rest;
                     if let Some(event) = self.take(&block)? {
                         return Ok(Some(event));
@@ -104,7 +105,8 @@ impl EventStream {
     }
 
     fn take(&mut self, block: &str) -> anyhow::Result<Option<Event>> {
-        let (mut kind, mut data) = (String::new(), None);
+        let mut kind = String::new();
+        let mut data = None;
         for line in block.lines() {
             match line.split_once(": ") {
                 Some(("id", id)) => id.clone_into(&mut self.last_id),

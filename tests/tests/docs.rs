@@ -63,7 +63,8 @@ fn read(path: &str) -> String {
 fn blocks(document: &str) -> Vec<Block> {
     let mut found: Vec<Block> = Vec::new();
     let mut lines = document.lines().enumerate();
-    let (mut adjacent, mut new_broker) = (false, None);
+    let mut adjacent = false;
+    let mut new_broker = None;
     while let Some((number, line)) = lines.next() {
         if let Some(id) = line
             .strip_prefix("<!-- broker ")
@@ -86,8 +87,9 @@ fn blocks(document: &str) -> Vec<Block> {
                 before.shown = Some((language.to_owned(), text));
             }
             _ => {
-                let (language, line, new_broker) =
-                    (language.to_owned(), number + 2, new_broker.take());
+                let language = language.to_owned();
+                let line = number + 2;
+                let new_broker = new_broker.take();
                 found.push(Block {
                     language,
                     line,
@@ -136,8 +138,8 @@ fn is_placeholder(text: &str) -> bool {
 /// Compares lines of text. `<anything>` in a line matches one or more characters, and a line `…`
 /// matches any further lines.
 fn fits_text(shown: &str, got: &str) -> bool {
-    let (shown, got): (Vec<&str>, Vec<&str>) =
-        (shown.trim().lines().collect(), got.trim().lines().collect());
+    let shown: Vec<&str> = shown.trim().lines().collect();
+    let got: Vec<&str> = got.trim().lines().collect();
     let open = shown.last().is_some_and(|last| *last == MORE);
     let known = &shown[..shown.len() - usize::from(open)];
     let enough = if open {
@@ -171,7 +173,8 @@ fn fits_line(shown: &str, got: &str) -> bool {
         if end == 0 {
             return false;
         }
-        (rest, pattern) = (&behind[end..], after);
+        rest = &behind[end..];
+        pattern = after;
     }
     rest == pattern
 }
@@ -386,7 +389,8 @@ async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
 #[tokio::test]
 async fn the_guide_for_rust_works() {
     let cluster = Cluster::ready(Settings::default()).await;
-    let (path, directory) = ("docs/guides/rust.md", cluster.dir().join("orders"));
+    let path = "docs/guides/rust.md";
+    let directory = cluster.dir().join("orders");
     let guide = blocks(&read(path));
     rust_project(&directory, &guide);
     for block in guide.iter().filter(|block| block.language == "rust") {

@@ -33,7 +33,9 @@ const PARTS: &[&str] = &["_bucket", "_sum", "_count"];
 
 /// Returns the problems in a metrics exposition.
 fn faults(text: &str) -> Vec<String> {
-    let (mut helped, mut kinds, mut samples) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+    let mut helped = BTreeSet::new();
+    let mut kinds = BTreeMap::new();
+    let mut samples = BTreeSet::new();
     for line in text.lines() {
         match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
             ["#", "HELP", name, _] => drop(helped.insert(name)),

@@ -111,10 +111,8 @@ async fn a_trace_continues_through_a_delay_a_retry_and_a_dead_letter() {
         delay: Some(Duration::from_millis(1)),
         ..ProducerConfig::default()
     };
-    let (producer, record) = (
-        client.producer_with(&topic, config),
-        NewRecord::text("order"),
-    );
+    let producer = client.producer_with(&topic, config);
+    let record = NewRecord::text("order");
     producer
         .publish(&record)
         .with_context(request.clone())
@@ -242,7 +240,8 @@ async fn each_record_of_a_batch_producer_stays_in_the_trace_of_its_caller() {
     producer.close().await;
     work(&client, &topic, 2, |_| Ok(())).await;
 
-    let (created, processed) = (spans("create", &topic), spans("process", &topic));
+    let created = spans("create", &topic);
+    let processed = spans("process", &topic);
     for (index, request) in requests.iter().enumerate() {
         assert_eq!(
             created[index].parent_span_id,
@@ -258,7 +257,8 @@ async fn each_record_of_a_batch_producer_stays_in_the_trace_of_its_caller() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_publish_is_a_duplicate_although_its_span_differs() {
     let (_cluster, client, topic) = start().await;
-    let (producer, key) = (client.producer(&topic), "order-1".parse().unwrap());
+    let producer = client.producer(&topic);
+    let key = "order-1".parse().unwrap();
     producer
         .publish_once(&key, &[NewRecord::text("order")])
         .await

@@ -156,10 +156,8 @@ mod tests {
 
     #[test]
     fn configured_issuers_and_audiences_replace_those_of_the_operator() {
-        let (issuers, audiences) = (
-            vec!["kops".to_owned()],
-            vec!["kubernetes.svc.default".to_owned()],
-        );
+        let issuers = vec!["kops".to_owned()];
+        let audiences = vec!["kubernetes.svc.default".to_owned()];
         let supplied = AccountKeys {
             issuers,
             audiences,
@@ -175,7 +173,8 @@ mod tests {
                 .audiences(&supplied, "kops")
                 .is_superset(&["own", "kops", "kubernetes.svc.default"].into())
         );
-        (policy.issuers, policy.audiences) = (vec!["other".to_owned()], vec!["second".to_owned()]);
+        policy.issuers = vec!["other".to_owned()];
+        policy.audiences = vec!["second".to_owned()];
         assert_eq!(policy.issuers(&supplied), ["other"]);
         assert_eq!(
             policy.audiences(&supplied, "other"),

@@ -103,7 +103,8 @@ impl Marks {
     pub fn cut_at(&mut self, log_end: Offset) {
         self.0.retain(|(start, ..)| *start < log_end);
         for (start, end, count) in self.0.iter_mut().filter(|(_, end, _)| *end > log_end) {
-            (*end, *count) = (log_end, (*count).min(log_end - *start));
+            *end = log_end;
+            *count = (*count).min(log_end - *start);
         }
     }
 }

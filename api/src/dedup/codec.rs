@@ -51,8 +51,9 @@ pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
 pub fn take(bytes: &mut &[u8]) -> Option<Receipts> {
     let mut head = bytes.split_off(..HEAD_BYTES)?;
     let topic = TopicId(Uuid::from_u128(head.get_u128()));
-    let (base_offset, timestamp_ms, left_ms) =
-        (head.get_u64_le(), head.get_i64_le(), head.get_u32_le());
+    let base_offset = head.get_u64_le();
+    let timestamp_ms = head.get_i64_le();
+    let left_ms = head.get_u32_le();
     let length = usize::try_from(head.get_u32_le())
         .ok()?
         .checked_mul(RECEIPT_BYTES)?;
@@ -72,7 +73,8 @@ pub fn take(bytes: &mut &[u8]) -> Option<Receipts> {
 
 fn receipt(mut bytes: &[u8]) -> Option<Receipt> {
     let key = KeyHash([bytes.get_u64_le(), bytes.get_u64_le()]);
-    let (fingerprint, partitions) = (bytes.get_u64_le(), bytes.get_u16_le());
+    let fingerprint = bytes.get_u64_le();
+    let partitions = bytes.get_u16_le();
     let partitioner = match bytes.get_u8() {
         0 => Partitioner::Crc32c,
         1 => Partitioner::Murmur2,

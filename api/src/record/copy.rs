@@ -79,7 +79,8 @@ impl Batch {
             .iter()
             .map(|form| form.timestamp_ms)
             .fold(first_ms, i64::max);
-        let (mut out, mut reader) = (Writer::new(self.bytes.len()), headers::Reader::new());
+        let mut out = Writer::new(self.bytes.len());
+        let mut reader = headers::Reader::new();
         for (delta, record) in (0..).zip(self.records()) {
             let form = forms
                 .get(delta as usize)
@@ -95,7 +96,8 @@ impl Batch {
                 }
             };
             let headers = reader.read(record.headers, &form.header_order);
-            let (timestamp_delta, key) = (form.timestamp_ms.wrapping_sub(first_ms), record.key);
+            let timestamp_delta = form.timestamp_ms.wrapping_sub(first_ms);
+            let key = record.key;
             out.push(&KafkaRecord {
                 delta,
                 timestamp_delta,
@@ -104,7 +106,8 @@ impl Batch {
                 headers,
             });
         }
-        let (count, producer) = (self.count(), self.producer());
+        let count = self.count();
+        let producer = self.producer();
         let builder = BatchBuilder {
             frames: out.finish(count, first_ms, max_ms),
             count,
@@ -210,10 +213,13 @@ mod tests {
                 (bytes(), bytes(), prop::collection::vec(("[ab\"]?", bytes()), 0..5), -1_i64..1_000), 1..5,
             ),
         ) {
-            let (mut out, first_ms) = (Writer::new(0), records[0].3);
+            let mut out = Writer::new(0);
+            let first_ms = records[0].3;
             for (delta, (key, value, all, ms)) in (0..).zip(&records) {
                 let all = all.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
-                let (key, value, headers) = (key.as_deref(), value.as_deref(), all.collect());
+                let key = key.as_deref();
+                let value = value.as_deref();
+                let headers = all.collect();
                 out.push(&KafkaRecord { delta, timestamp_delta: ms - first_ms, key, value, headers });
             }
             let max_ms = records.iter().map(|record| record.3).max().unwrap();

@@ -274,8 +274,12 @@ impl Batch {
                 BatchError::Limits { .. } => KafkaBatchError::TooLarge,
                 _ => KafkaBatchError::Damaged,
             })?;
-        let (mut next, mut count, mut plain_bytes, mut record_bytes_max) = (0, 0, HEADER_BYTES, 0);
-        let (mut timestamp_delta_max, mut key_and_headers_bytes_max) = (i64::MIN, 0);
+        let mut next = 0;
+        let mut count = 0;
+        let mut plain_bytes = HEADER_BYTES;
+        let mut record_bytes_max = 0;
+        let mut timestamp_delta_max = i64::MIN;
+        let mut key_and_headers_bytes_max = 0;
         for record in records(&body, 0) {
             let record = record
                 .ok()
@@ -293,7 +297,8 @@ impl Batch {
             let beside = key.map_or(0, <[u8]>::len) + headers.to_json().len();
             let bytes = beside + value.map_or(0, <[u8]>::len);
             key_and_headers_bytes_max = key_and_headers_bytes_max.max(beside);
-            (next, count) = (delta + 1, count + 1);
+            next = delta + 1;
+            count = count + 1;
             plain_bytes += FRAME_BYTES + bytes;
             record_bytes_max = record_bytes_max.max(bytes);
             timestamp_delta_max = timestamp_delta_max.max(timestamp_delta);
@@ -522,7 +527,9 @@ pub(super) fn records(
     body: &[u8],
     from: u32,
 ) -> impl Iterator<Item = Result<KafkaRecord<'_>, BatchError>> {
-    let (mut rest, mut ahead, mut frame) = (body, body, from);
+    let mut rest = body;
+    let mut ahead = body;
+    let mut frame = from;
     while take_start(&mut ahead).is_some_and(|(delta, ..)| delta < from) {
         rest = ahead;
     }
@@ -551,7 +558,8 @@ fn take_start<'a>(rest: &mut &'a [u8]) -> Option<(u32, i64, &'a [u8])> {
 
 fn take_record<'a>(rest: &mut &'a [u8]) -> Option<KafkaRecord<'a>> {
     let (delta, timestamp_delta, mut record) = take_start(rest)?;
-    let (key, value) = (take_bytes(&mut record)?, take_bytes(&mut record)?);
+    let key = take_bytes(&mut record)?;
+    let value = take_bytes(&mut record)?;
     Some(KafkaRecord {
         delta,
         timestamp_delta,
@@ -715,7 +723,8 @@ mod tests {
     #[test]
     fn a_record_with_too_many_headers_is_refused_but_stays_readable_once_stored() {
         let with = |count: u32| {
-            let (mut out, headers) = (Writer::new(0), (0..count).map(|_| ("", None)).collect());
+            let mut out = Writer::new(0);
+            let headers = (0..count).map(|_| ("", None)).collect();
             out.push(&KafkaRecord {
                 delta: 0,
                 timestamp_delta: 0,

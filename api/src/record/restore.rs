@@ -76,7 +76,8 @@ impl Batch {
         if !(0..i64::MAX / 2).contains(&self.base_timestamp_ms()) {
             return Err(MALFORMED);
         }
-        let (mut next, mut ordered) = (self.base_offset(), true);
+        let mut next = self.base_offset();
+        let mut ordered = true;
         let (_, records) = self.thinned(|record| {
             ordered &= (next..self.end_offset()).contains(&record.offset);
             next = record.offset.saturating_add(1);
@@ -153,7 +154,8 @@ mod tests {
                 (None, 9_000)
             );
             assert_eq!(restored.to_kafka(), stored.to_kafka());
-            let (before, after) = (stored.dense().unwrap(), restored.dense().unwrap());
+            let before = stored.dense().unwrap();
+            let after = restored.dense().unwrap();
             assert!(
                 before
                     .iter()

@@ -71,7 +71,9 @@ impl Batch {
         mut keep: impl FnMut(Keyed<'_>) -> bool,
     ) -> Result<(Thinned, u32), BatchError> {
         let body = self.body()?;
-        let (mut kept, mut all, mut left) = (Vec::with_capacity(body.len()), 0, 0);
+        let mut kept = Vec::with_capacity(body.len());
+        let mut all = 0;
+        let mut left = 0;
         for piece in self.pieces(&body) {
             let Piece {
                 delta,
@@ -110,7 +112,9 @@ impl Batch {
     }
 
     fn pieces<'a>(&self, body: &'a [u8]) -> impl Iterator<Item = Result<Piece<'a>, BatchError>> {
-        let (is_kafka, mut rest, mut index) = (self.is_kafka(), body, 0);
+        let is_kafka = self.is_kafka();
+        let mut rest = body;
+        let mut index = 0;
         std::iter::from_fn(move || {
             let frame = index;
             index += 1;
@@ -239,7 +243,8 @@ mod tests {
         let plain = batch(records);
         let sent = plain.to_kafka().unwrap();
         let of_kafka = (0..=4_u8).map(|codec| {
-            let (mut head, body) = (sent.to_vec(), &sent[61..]);
+            let mut head = sent.to_vec();
+            let body = &sent[61..];
             head[22] = codec;
             let packed = plain.with_frames(0x100, &[&head]).kafka_with(records, body);
             Batch::of_kafka(&packed)

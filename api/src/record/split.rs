@@ -39,7 +39,8 @@ impl Batch {
             return Ok(vec![self.plain()?]);
         }
         let from = self.delta_of(wanted.start) / WINDOW * WINDOW;
-        let (open, done) = (BatchBuilder::new(), Vec::new());
+        let open = BatchBuilder::new();
+        let done = Vec::new();
         let mut runs = Runs {
             of: self,
             wanted,

@@ -64,7 +64,8 @@ impl Marker {
     pub fn batch(&self, timestamp_ms: i64) -> Batch {
         // The key and the value both begin with a version number. The coordinator epoch in the
         // value stays 0, because Pubsub uses transaction numbers instead.
-        let (key, value) = ([0, 0, 0, u8::from(self.commits)], [0; 6]);
+        let key = [0, 0, 0, u8::from(self.commits)];
+        let value = [0; 6];
         let mut writer = Writer::new(32);
         writer.push(&KafkaRecord::without_headers(&key, &value));
         let mut inner = writer.finish(1, timestamp_ms, timestamp_ms);
@@ -239,7 +240,8 @@ mod tests {
             number: None,
         }
         .batch(0);
-        let (records, refused) = (sample(PRODUCER, 0), Some(KafkaBatchError::Transactional));
+        let records = sample(PRODUCER, 0);
+        let refused = Some(KafkaBatchError::Transactional);
         for batch in [&marker, &records] {
             assert_eq!(Batch::of_kafka(&batch.to_kafka().unwrap()).err(), refused);
             assert_eq!(batch.check_kafka().err(), refused);

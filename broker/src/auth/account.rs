@@ -79,7 +79,8 @@ impl Accounts {
                     "the token is not signed with a key of this Kubernetes cluster".to_owned()
                 }
             })?;
-        let (claims, own) = (&token.claims, &token.claims["kubernetes.io"]);
+        let claims = &token.claims;
+        let own = &token.claims["kubernetes.io"];
         // Kubernetes may issue a token that is valid for a year but should be renewed after an hour
         // (`warnafter`). Use the earlier of the two times.
         let ends_ms = [&claims["exp"], &own["warnafter"]]
@@ -120,13 +121,11 @@ mod tests {
         let mut claims = json!({"iss": "https://kops", "aud": ["pubsub.here"], "exp": in_seconds(600), "iat": 7,
             "sub": "system:serviceaccount:shop:web"});
         claims[claim] = value;
-        let (token, policy) = (
-            signer.sign(&claims),
-            AccountPolicy {
-                audience: "pubsub.here".into(),
-                ..Default::default()
-            },
-        );
+        let token = signer.sign(&claims);
+        let policy = AccountPolicy {
+            audience: "pubsub.here".into(),
+            ..Default::default()
+        };
         Accounts::parse(Arc::new(supplied)).verify(&Unverified::read(&token).unwrap(), &policy)
     }
 

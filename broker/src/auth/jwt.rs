@@ -144,14 +144,16 @@ impl KeySet {
         audiences: &[&str],
     ) -> Result<Arc<str>, Refused> {
         let mut validation = Validation::new(token.header.alg);
-        (validation.leeway, validation.validate_nbf) = (LEEWAY_SECONDS.into(), true);
+        validation.leeway = LEEWAY_SECONDS.into();
+        validation.validate_nbf = true;
         validation.set_required_spec_claims(&["exp", "aud"]);
         validation.set_audience(audiences);
         if !issuers.is_empty() {
             validation.required_spec_claims.insert("iss".to_owned());
             validation.set_issuer(issuers);
         }
-        let (algorithm, mut refused) = (serde_json::json!(token.header.alg), Refused::UnknownKey);
+        let algorithm = serde_json::json!(token.header.alg);
+        let mut refused = Refused::UnknownKey;
         for key in self.0.iter().filter(|key| {
             token
                 .key_id()
@@ -250,7 +252,9 @@ mod tests {
 
     #[test]
     fn only_a_listed_signing_key_verifies_and_only_with_its_algorithm() {
-        let (signer, impostor, other) = (Signer::new("k"), Signer::new("k"), Signer::new("other"));
+        let signer = Signer::new("k");
+        let impostor = Signer::new("k");
+        let other = Signer::new("other");
         let token = signer.sign(&claims());
         assert!(
             verify(

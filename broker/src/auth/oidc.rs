@@ -119,10 +119,8 @@ pub(super) struct Issuer {
 impl Issuer {
     fn open(config: IssuerConfig, directory: &Path) -> anyhow::Result<Self> {
         config.check()?;
-        let (http, file) = (
-            published::client(&config)?,
-            directory.join(format!("oidc-{}.json", config.name)),
-        );
+        let http = published::client(&config)?;
+        let file = directory.join(format!("oidc-{}.json", config.name));
         let published = Arc::new(Published::load(&config, &file).unwrap_or_default());
         let known = Known {
             keys: Arc::new(KeySet::parse(&published.keys)),
@@ -247,7 +245,9 @@ impl Issuer {
     }
 
     async fn refresh(&self) {
-        let (issuer, mut logged, mut is_saved) = (self.config.name.as_str(), None, true);
+        let issuer = self.config.name.as_str();
+        let mut logged = None;
+        let mut is_saved = true;
         loop {
             self.known.send_modify(|known| known.started += 1);
             let fetched = Published::fetch(&self.config, &self.http).await;
@@ -278,7 +278,8 @@ impl Issuer {
                 known.finished = known.started;
                 if let Some(published) = fetched {
                     known.keys = Arc::new(KeySet::parse(&published.keys));
-                    (known.published, known.succeeded) = (published, known.started);
+                    known.published = published;
+                    known.succeeded = known.started;
                 }
             });
             let pause = if failure.is_some() {

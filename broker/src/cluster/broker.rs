@@ -205,7 +205,8 @@ impl Broker {
         only_if: OnlyIf,
         timeout: Duration,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
-        let (begun, records) = (Instant::now(), u64::from(batch.count()));
+        let begun = Instant::now();
+        let records = u64::from(batch.count());
         let leader_epoch = self
             .view(partition)
             .map(|view| view.borrow().leader_epoch)

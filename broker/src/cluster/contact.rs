@@ -46,7 +46,8 @@ pub(crate) async fn run(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let timeout = REQUEST_TIMEOUT * timeout_scale.max(1);
-    let (broker, discovery_url) = (&broker, discovery_url.as_deref());
+    let broker = &broker;
+    let discovery_url = discovery_url.as_deref();
     let mut requests = FuturesUnordered::new();
     let mut pending = BTreeSet::new();
 

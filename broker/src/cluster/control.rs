@@ -102,7 +102,8 @@ impl ControlHandle {
         &self,
         commands: Vec<Command>,
     ) -> Vec<Result<Outcome, Refusal>> {
-        let (mut all, mut outcomes) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut outcomes = Vec::new();
         for command in commands {
             let (reply, outcome) = oneshot::channel();
             all.push((command, reply));
@@ -291,7 +292,8 @@ impl ControlTask {
     /// Runs one step of the state machine and performs its actions. If the step wrote election
     /// state, returns the duration of the last such write in milliseconds.
     async fn step_once(&mut self, input: Input) -> anyhow::Result<Option<u64>> {
-        let (mut applied, mut took_ms) = (None, None);
+        let mut applied = None;
+        let mut took_ms = None;
         for action in self.parts.machine.step(self.now(), input) {
             if let Action::Apply(image) = &action {
                 applied = Some(image.clone());
@@ -464,7 +466,8 @@ impl ControlTask {
         let known = entries.iter().map(|entry| {
             let (counter, heard) = self.heard.entry(entry.id).or_insert((entry.counter, now));
             if *counter != entry.counter {
-                (*counter, *heard) = (entry.counter, now);
+                *counter = entry.counter;
+                *heard = now;
             }
             let silence = now.duration_since(*heard);
             let status = match silence {

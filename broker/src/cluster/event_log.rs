@@ -148,7 +148,10 @@ impl News {
 
 /// Describes the effects of a broker's failure on partitions.
 fn consequences(gone: BrokerId, events: &[Event]) -> String {
-    let (mut led, mut leaderless, mut lacking, mut untold) = (0, 0, 0, 0);
+    let mut led = 0;
+    let mut leaderless = 0;
+    let mut lacking = 0;
+    let mut untold = 0;
     for event in events {
         match event {
             Event::LeaderChanged {
@@ -182,7 +185,8 @@ fn consequences(gone: BrokerId, events: &[Event]) -> String {
 
 /// Summarizes the partition changes that were not caused by the loss of the `gone` brokers.
 fn others(events: &[Event], gone: &BTreeSet<BrokerId>) -> Vec<Line> {
-    let (mut moved, mut leaderless) = (Vec::new(), Vec::new());
+    let mut moved = Vec::new();
+    let mut leaderless = Vec::new();
     let mut slow = BTreeSet::new();
     for event in events {
         match event {

@@ -75,7 +75,8 @@ impl Gate {
     }
 
     pub(super) fn pause(&self, terms: &[Term], lasts: Duration) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         state.paused.retain(|_, (_, until)| now < *until);
         for (partition, epoch) in terms {
             // A pause request that arrives late must not replace the pause of a later leader epoch.

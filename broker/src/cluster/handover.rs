@@ -75,7 +75,8 @@ pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) 
 
 /// Returns the paused partitions whose accepted records were all committed within `wait`.
 async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term> {
-    let (gate, deadline) = (&broker.inner.replicas.gate, Instant::now() + wait);
+    let gate = &broker.inner.replicas.gate;
+    let deadline = Instant::now() + wait;
     let mut busy: Vec<(Term, Option<Offset>)> = terms.iter().map(|term| (*term, None)).collect();
     let mut idle = Vec::new();
     loop {

@@ -185,10 +185,8 @@ impl HealthTask {
     }
 
     fn step(&mut self, observation: Observation) {
-        let (now, image) = (
-            millis(self.parts.started.elapsed()),
-            self.parts.control.images.borrow().clone(),
-        );
+        let now = millis(self.parts.started.elapsed());
+        let image = self.parts.control.images.borrow().clone();
         for (to, report) in self.parts.machine.step(now, image.as_deref(), observation) {
             self.send(to, Notice::Report(report));
         }

@@ -66,10 +66,8 @@ impl Broker {
         let (Some(catch_up), Some(image)) = (state.as_mut(), self.image()) else {
             return Ok(());
         };
-        let (full, reserve) = (
-            self.inner.store.storage_full(),
-            self.inner.store.has_reserve(),
-        );
+        let full = self.inner.store.storage_full();
+        let reserve = self.inner.store.has_reserve();
         let can_grow = |topic: &TopicName| !full || (reserve && topic.as_str() == GROUPS_TOPIC);
         let behind: Vec<_> = image
             .behind(self.inner.id)
@@ -82,7 +80,8 @@ impl Broker {
         let now = u64::try_from(self.inner.started.elapsed().as_millis())
             .expect("milliseconds fit 64 bits");
         if let (true, [(topic, at), more @ ..]) = (catch_up.waits(now, log_ends), &behind[..]) {
-            let (partition, more) = (at.partition, more.len());
+            let partition = at.partition;
+            let more = more.len();
             return Err(format!(
                 "catching up: not in sync yet in {topic}/{partition}, and {more} other partitions"
             ));

@@ -223,10 +223,8 @@ impl Ends {
         let Some(image) = self.images.borrow().clone() else {
             return BTreeMap::new();
         };
-        let (mut known, mut elsewhere) = (
-            Said::new(),
-            BTreeMap::<BrokerId, Vec<TopicPartition>>::new(),
-        );
+        let mut known = Said::new();
+        let mut elsewhere = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
         for partition in partitions {
             let Some(entry) = image.partition(partition) else {
                 continue;

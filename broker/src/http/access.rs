@@ -83,10 +83,8 @@ pub(super) fn check(
     let named = |segments, parameter| {
         segment(route.path, path, segments).or_else(|| query.text(parameter).map(str::to_owned))
     };
-    let (topic, group) = (
-        named(&["{topic}", "{name}"], "topic"),
-        named(&["{group}"], "group_id"),
-    );
+    let topic = named(&["{topic}", "{name}"], "topic");
+    let group = named(&["{group}"], "group_id");
     let requires = route.properties.requires(method);
     cx.screen(requires, topic.as_deref(), group.as_deref())
         .inspect_err(|error| {

@@ -82,7 +82,8 @@ impl Admin {
         own: impl FnOnce(&mut Query<'_>) -> T,
     ) -> ServiceResult<(Self, T)> {
         let mut query = whole.query();
-        let (deadline, own) = (deadline(&mut query, &whole), own(&mut query));
+        let deadline = deadline(&mut query, &whole);
+        let own = own(&mut query);
         let owner_uid = query.text("owner_uid").map(str::to_owned);
         query.finish()?;
         Ok((

@@ -41,7 +41,8 @@ pub(crate) async fn cluster_health(
     call: Call,
 ) -> ServiceResult<Json<Value>> {
     let monitor = app.monitor(&call.cx)?;
-    let (image, status) = (app.image().await?, monitor.status());
+    let image = app.image().await?;
+    let status = monitor.status();
     let health = Health::of(&image, &status, &monitor.assessment(), usize::MAX);
     Ok(Json(json!({
         "status": health.status,

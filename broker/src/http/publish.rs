@@ -150,15 +150,15 @@ pub(crate) async fn publish(
     let mut claim = None;
     if let Some(key) = key {
         dedup::check_body(&body)?;
-        let (to, describe) = ((&topic, wanted.schedule.is_some()), |print: &mut _| {
-            dedup::describe(print, &wanted, &body)
-        });
+        let to = (&topic, wanted.schedule.is_some());
+        let describe = |print: &mut _| dedup::describe(print, &wanted, &body);
         claim = Some(Box::pin(app.claim(&bytes.cx, to, &key, describe, deadline)).await?);
     }
     let layout = claim.map_or_else(|| topic.layout(), |claim| claim.used.layout);
     wanted.partition = keys::checked_partition(&topic, layout, &wanted, &body)?;
     let trace = Trace::of(&bytes.headers, &body, &app.memory);
-    let (claim, trace) = (claim.as_ref(), trace.as_ref());
+    let claim = claim.as_ref();
+    let trace = trace.as_ref();
     let at = Publish {
         app: &app,
         topic: &topic,
@@ -307,7 +307,8 @@ impl Publish<'_> {
             };
             lines.count
         ];
-        let (mut done, mut duplicate) = (0, true);
+        let mut done = 0;
+        let mut duplicate = true;
         for records in lines.into_batches() {
             let placed = self.behind(done).shares(&records, done, &mut results).await;
             duplicate &= placed.map_err(|error| match done {
@@ -342,7 +343,8 @@ impl Publish<'_> {
                         .map(|appended| (partition, appended, indices))
                 });
         let mut failed = Vec::new();
-        let (mut any, mut duplicate) = (false, true);
+        let mut any = false;
+        let mut duplicate = true;
         for outcome in join_all(appends).await {
             match outcome {
                 Ok((partition, appended, indices)) => {

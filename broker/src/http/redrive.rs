@@ -39,7 +39,8 @@ pub(crate) async fn list_dead_letters(
     Segments(group): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let (group, mut query) = (group_id(group)?, call.query());
+    let group = group_id(group)?;
+    let mut query = call.query();
     let request = ListRequest {
         topic: query.required("topic").to_owned(),
         include_redriven: query.flag("include_redriven"),

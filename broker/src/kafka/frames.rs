@@ -206,7 +206,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn incomplete_requests_stay_within_the_budget_and_time_out() {
-        let (memory, mut stalled) = (Memory::new(Default::default()), Vec::new());
+        let memory = Memory::new(Default::default());
+        let mut stalled = Vec::new();
         for _ in 0..20 {
             let (client, mut frames) = connection(&memory, &prefix(BODY_BYTES_MAX)).await;
             assert!(frames.next(None).now_or_never().is_none());

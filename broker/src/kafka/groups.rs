@@ -125,7 +125,8 @@ impl Conversation {
         v: i16,
     ) -> Begun {
         const UNKNOWN: &str = "the address of the coordinator is not known yet; retry";
-        let (asked, service) = (FindCoordinator::read(request, v)?, &self.kafka.service);
+        let asked = FindCoordinator::read(request, v)?;
+        let service = &self.kafka.service;
         let is_enabled = !asked.transactions || service.await_transactions().await;
         let nodes = self.nodes();
         let find = |key: &str| {

@@ -26,7 +26,8 @@ impl Conversation {
             };
             let mut topics: BTreeMap<String, Vec<(i32, u64)>> = BTreeMap::new();
             for (name, partition, bytes) in sizes.unwrap_or_default() {
-                let (name, index) = (name.to_string(), partition.cast_signed());
+                let name = name.to_string();
+                let index = partition.cast_signed();
                 if wanted
                     .as_ref()
                     .is_none_or(|all| all.get(&name).is_some_and(|of| of.contains(&index)))
@@ -34,8 +35,8 @@ impl Conversation {
                     topics.entry(name).or_default().push((index, bytes));
                 }
             }
-            let (topics, (total_bytes, free_bytes)) =
-                (topics.into_iter().collect(), service.volume_bytes());
+            let topics = topics.into_iter().collect();
+            let (total_bytes, free_bytes) = service.volume_bytes();
             admin::log_dirs(
                 &mut to,
                 v,

@@ -61,7 +61,8 @@ impl Conversation {
                     .write(to, v)
             }));
         }
-        let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
+        let kafka = self.kafka.clone();
+        let cx = self.cx.clone();
         Ok(deferred(async move {
             kafka.service.auto_create_topics(&cx, missing).await;
             let image = kafka.service.current_image().unwrap_or(image);

@@ -23,7 +23,8 @@ impl Conversation {
         let wanted = each(wanted, |name, index, epochs| {
             (self.place(name, index), epochs)
         });
-        let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
+        let (service, cx) = self.caller();
+        let only_here = self.kafka.outside.is_none();
         Ok(deferred(async move {
             let end = async |place: ResolvedPartition, (current, epoch): (i32, i32)| {
                 let view = leader_view(&service, &cx, place, current, only_here).await?;
@@ -64,9 +65,12 @@ impl Conversation {
         let wanted = each(wanted, |name, index, asked| {
             (place_in(topic(name), index), asked)
         });
-        let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
+        let (service, cx) = self.caller();
+        let only_here = self.kafka.outside.is_none();
         Ok(deferred(async move {
-            let (service, cx, mut all) = (&service, &cx, Vec::with_capacity(wanted.len()));
+            let service = &service;
+            let cx = &cx;
+            let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {
                 let found = partitions
                     .into_iter()

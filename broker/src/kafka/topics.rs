@@ -160,7 +160,8 @@ async fn create(
     let name = request.name.clone();
     let change = creation(request, None, false, "body")
         .map_err(|error| (Code::InvalidTopic, message(&error)))?;
-    let (is_assigned, change) = (!extras.replicas.is_empty(), change.with(extras));
+    let is_assigned = !extras.replicas.is_empty();
+    let change = change.with(extras);
     let exists = || service.topic_to_describe(cx, &name).is_ok();
     let created = if validate_only {
         service

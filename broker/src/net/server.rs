@@ -73,7 +73,9 @@ where
     while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await {
         // A child token per connection avoids contention on the parent token's lock.
         let cancel = cancel.child_token();
-        let (builder, service, encryption) = (builder.clone(), service.clone(), encryption.clone());
+        let builder = builder.clone();
+        let service = service.clone();
+        let encryption = encryption.clone();
 
         connections.spawn(async move {
             let handle = admitted.connection();

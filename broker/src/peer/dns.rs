@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_name_that_is_gone_leads_to_where_it_led_last_if_that_is_wanted() {
-        let (names, gone) = (Names::default(), || Err(io::Error::other("no such name")));
+        let names = Names::default();
+        let gone = || Err(io::Error::other("no such name"));
         assert!(names.settle("b1", gone(), true).is_err(), "never found");
         for port in [1, 2] {
             names

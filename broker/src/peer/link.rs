@@ -345,7 +345,8 @@ async fn converse(
         replies: HashMap::new(),
         next: 0,
     };
-    let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
+    let mut input = BytesMut::new();
+    let mut out = BytesMut::new();
     let mut arrived = vec![first];
     let mut seconds = tokio::time::interval_at(Instant::now() + second, second);
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -89,7 +89,8 @@ mod tests {
     fn a_body_arrives_as_it_was_cut_whatever_others_send_meanwhile() {
         let body = |fill: u8| Bytes::from(vec![fill; 2 * PIECE_BYTES + 7]);
         let pieces = Pieces::default();
-        let (one, two) = (sent(1, 5, &body(1)), sent(2, 5, &body(2)));
+        let one = sent(1, 5, &body(1));
+        let two = sent(2, 5, &body(2));
         assert_eq!(one.len(), 3);
         for ((piece, bytes), (other, others)) in one.into_iter().zip(two) {
             let last = piece.index == 2;

@@ -102,9 +102,12 @@ impl Accepted {
     ) -> anyhow::Result<()> {
         let mut ended = pin!(self.ending.ended.cancelled());
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let (mut out, mut at_work, mut bytes) = (BytesMut::new(), FuturesUnordered::new(), 0);
+        let mut out = BytesMut::new();
+        let mut at_work = FuturesUnordered::new();
+        let mut bytes = 0;
         let mut silence = tokio::time::interval_at(Instant::now() + SILENCE_MAX, SILENCE_MAX);
-        let (mut heard, mut unsent) = (true, false);
+        let mut heard = true;
+        let mut unsent = false;
         let connection = Connection::default();
         let mut backlog = Backlog::new(self.service.memory.clone(), connection.clone());
         let mut closed = pin!(connection.closed());
@@ -157,7 +160,8 @@ impl Accepted {
         Frame { number, kind, body }: Frame,
         refused: bool,
     ) -> anyhow::Result<Answer> {
-        let (length, broker) = (body.len(), self.service.cluster_layer());
+        let length = body.len();
+        let broker = self.service.cluster_layer();
         let answer = match kind {
             Kind::Ping => Vec::new(),
             Kind::Replicate => {
@@ -192,7 +196,8 @@ impl Accepted {
             }
             Kind::Look if refused => serde_json::to_vec(&None::<Found>)?,
             Kind::Look => {
-                let (peek, inner) = (serde_json::from_slice(&body)?, &broker.inner);
+                let peek = serde_json::from_slice(&body)?;
+                let inner = &broker.inner;
                 serde_json::to_vec(
                     &found_here(&inner.replicas, &inner.store, broker.image(), &peek).await,
                 )?

@@ -32,10 +32,8 @@ pub(crate) fn permissions(
     group: Option<&str>,
 ) -> ServiceResult<Permissions> {
     cx.is_authenticated()?;
-    let (principal, what) = (
-        &cx.principal,
-        topic.map(What::Topic).or(group.map(What::Group)),
-    );
+    let principal = &cx.principal;
+    let what = topic.map(What::Topic).or(group.map(What::Group));
     let holds = |action| what.is_some_and(|what| principal.holds(action, what));
     Ok(Permissions {
         subject: principal

@@ -100,10 +100,8 @@ impl Service {
                 ..PendingPage::default()
             });
         }
-        let (batch_bytes, wanted) = (
-            self.read_bytes([topic.partition(0)?]),
-            POLL_BYTES_MAX.min(quota_bytes),
-        );
+        let batch_bytes = self.read_bytes([topic.partition(0)?]);
+        let wanted = POLL_BYTES_MAX.min(quota_bytes);
         let reserved = self
             .memory
             .reserve(cx.connection.as_ref(), batch_bytes, wanted, Instant::now())
@@ -218,7 +216,8 @@ impl Service {
         )
         .await?;
         let Topic { name, id, .. } = self.user_topic(cx, name).await?;
-        let (service, cx) = (self.clone(), cx.clone());
+        let service = self.clone();
+        let cx = cx.clone();
         // Spawn a task, so that a client that disconnects cannot keep its cancellation out of the
         // audit log.
         let task = tokio::spawn(async move {

@@ -212,10 +212,8 @@ pub(crate) fn describe_brokers(
     image: &Image,
     controller: Option<BrokerId>,
 ) -> Vec<BrokerDescription> {
-    let (mut leads, mut holds) = (
-        BTreeMap::<BrokerId, usize>::new(),
-        BTreeMap::<BrokerId, usize>::new(),
-    );
+    let mut leads = BTreeMap::<BrokerId, usize>::new();
+    let mut holds = BTreeMap::<BrokerId, usize>::new();
     for partition in image.topics.values().flat_map(|entry| &entry.partitions) {
         if let Some(leader) = partition.leader {
             *leads.entry(leader).or_default() += 1;
@@ -226,7 +224,8 @@ pub(crate) fn describe_brokers(
     }
     let count = |of: &BTreeMap<BrokerId, usize>, id| of.get(&id).copied().unwrap_or_default();
     let brokers = image.brokers.iter().map(|(&id, entry)| {
-        let (leads, holds) = (count(&leads, id), count(&holds, id));
+        let leads = count(&leads, id);
+        let holds = count(&holds, id);
         let state = match entry.state {
             _ if entry.draining && holds == 0 => BrokerStanding::Drained,
             BrokerState::Active => BrokerStanding::Active,

@@ -247,10 +247,8 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
         Refusal::Unknown => ServiceError::new(ProblemCode::OutcomeUnknown, text),
         Refusal::TopicExists { name, .. } => {
             let mut error = ServiceError::new(ProblemCode::TopicExists, "");
-            let (topic, message) = (
-                name.to_string(),
-                format!("{text}; change it with PATCH /admin/topics/{name}"),
-            );
+            let topic = name.to_string();
+            let message = format!("{text}; change it with PATCH /admin/topics/{name}");
             error.0.detail = Detail::topic_exists(topic, message);
             error
         }

@@ -75,7 +75,8 @@ impl Service {
             None => false,
         };
         if reset {
-            (page.events, page.end) = (Vec::new(), page.newest);
+            page.events = Vec::new();
+            page.end = page.newest;
         }
         let events = page
             .events

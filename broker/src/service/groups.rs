@@ -294,7 +294,8 @@ pub(crate) async fn describe(
         .of(places.keys().copied().collect())
         .await;
     let partitions = places.into_iter().filter_map(|(tp, standing)| {
-        let (ends, committed) = (ends.get(&tp), standing.committed);
+        let ends = ends.get(&tp);
+        let committed = standing.committed;
         let lag = ends.map(|ends| standing.lag(ends));
         let reads = description
             .members

@@ -64,7 +64,8 @@ impl Service {
             .await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
-        let (key, until) = (Arc::<[u8]>::from(key), Instant::now() + RETRY_FOR);
+        let key = Arc::<[u8]>::from(key);
+        let until = Instant::now() + RETRY_FOR;
         let found = loop {
             match self.newest_record(cx, &topic, &key).await {
                 Err(error)
@@ -118,7 +119,8 @@ impl Service {
         let Some((located, leader)) = newest.filter(|(located, _)| !located.is_tombstone) else {
             return Ok(None);
         };
-        let (at, offset) = (topic.partition(located.partition)?, located.offset);
+        let at = topic.partition(located.partition)?;
+        let offset = located.offset;
         let reserved = self.memory.reserve(
             cx.connection.as_ref(),
             self.read_bytes([at]),
@@ -250,7 +252,8 @@ impl Service {
                 } else {
                     "try again"
                 };
-                let (partition, broker) = (at.partition, self.id);
+                let partition = at.partition;
+                let broker = self.id;
                 unavailable(format!(
                     "the key index of partition {partition} on broker {broker} {error}; {advice}"
                 ))

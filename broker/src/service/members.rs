@@ -176,7 +176,8 @@ impl Service {
         topics: Subscriptions,
     ) -> Result<i32, Refused> {
         let member = (authorized_group(cx, group)?, join.profile.id.clone());
-        let (mut subscribed, mut missing) = (Vec::new(), Vec::new());
+        let mut subscribed = Vec::new();
+        let mut missing = Vec::new();
         for (name, owned) in topics {
             match self.subscribed_topic(cx, &name)? {
                 Some(topic) => subscribed.push(Subscribed {
@@ -194,7 +195,8 @@ impl Service {
             missing,
             profile,
         };
-        let (protocol, session_ms) = (join.profile.assignor.clone(), join.session_ms);
+        let protocol = join.profile.assignor.clone();
+        let session_ms = join.session_ms;
         match self
             .members
             .request(Request::Join {
@@ -225,7 +227,8 @@ impl Service {
     }
 
     pub(crate) async fn heartbeat(&self, cx: &Context, member: &Member) -> Result<(), Refused> {
-        let (id, generation) = (member.authorized(cx)?, member.generation);
+        let id = member.authorized(cx)?;
+        let generation = member.generation;
         let missing = match self.members.assignment(id.clone(), generation).await {
             Ok(assignment) => may_keep(cx, &assignment).map(|()| assignment.missing)?,
             Err(MemberError::Unknown) if self.has_kafka_groups() => {

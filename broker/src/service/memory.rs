@@ -211,7 +211,8 @@ impl Memory {
     /// Applies a change that may free memory, and wakes the readers that are granted memory as a
     /// result.
     fn update(&self, change: impl FnOnce(&mut State, Mono)) {
-        let (now, mut state) = (self.now(), self.state());
+        let now = self.now();
+        let mut state = self.state();
         change(&mut state, now);
         while let Some(id) = state.responses.admit(now) {
             // A reader that has just stopped waiting releases the lease itself.
@@ -424,7 +425,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_holds_its_memory_until_its_last_piece_is_written() {
-        let (memory, connection) = (Memory::new(Counter::default()), Connection::default());
+        let memory = Memory::new(Counter::default());
+        let connection = Connection::default();
         let mut pieces: Vec<_> = respond(&memory, &connection).await.unwrap().collect();
         assert_eq!(pieces.concat(), vec![7; READ_BYTES]);
         let last = pieces.pop();
@@ -439,8 +441,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_waiting_reader_gets_the_memory_of_a_stalled_connection() {
-        let (closed, connection) = (Counter::default(), Connection::default());
-        let (memory, mut stalled) = (Memory::new(closed.clone()), Vec::new());
+        let closed = Counter::default();
+        let connection = Connection::default();
+        let memory = Memory::new(closed.clone());
+        let mut stalled = Vec::new();
         while let Some(pieces) = respond(&memory, &connection).now_or_never() {
             stalled.push(pieces);
         }
@@ -472,7 +476,8 @@ mod tests {
     #[test]
     fn small_requests_find_memory_while_large_ones_have_used_theirs() {
         let memory = Memory::new(Counter::default());
-        let (mut large, mut other) = (RequestLease::default(), RequestLease::default());
+        let mut large = RequestLease::default();
+        let mut other = RequestLease::default();
         for length in [100, 5_000, 100_000, Share::Large.bytes()] {
             assert!(memory.try_grow(&mut large, length));
             assert_eq!(memory.request_bytes(), length);

@@ -193,7 +193,8 @@ impl Monitor<'_> {
 
     /// Returns the broker's metrics in the Prometheus text format.
     pub(crate) fn metrics_text(&self) -> String {
-        let (broker, memory) = (&self.0.broker, &self.0.memory);
+        let broker = &self.0.broker;
+        let memory = &self.0.memory;
         show_lags(broker);
         show_state(broker);
         self.0.show_tenants();
@@ -211,13 +212,11 @@ impl Monitor<'_> {
     /// `topic|group`. Groups that cannot be described before the timeout are omitted.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
-        let (mut leases, now) = (
-            BTreeMap::new(),
-            SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .unwrap_or_default()
-                .as_secs_f64(),
-        );
+        let mut leases = BTreeMap::new();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs_f64();
         let Ok(Listed { groups, .. }) = self.0.broker.group(requests::list(), until).await else {
             return leases;
         };
@@ -256,7 +255,8 @@ impl Monitor<'_> {
 /// Sets the group metrics from the latest lag measurement. Omits groups that another broker now
 /// coordinates.
 fn show_lags(broker: &Broker) {
-    let (metrics, coordinated) = (&broker.inner.metrics, broker.inner.groups.coordinated());
+    let metrics = &broker.inner.metrics;
+    let coordinated = broker.inner.groups.coordinated();
     metrics.group_lag.clear();
     metrics.group_paused.clear();
     metrics.group_oldest.clear();
@@ -279,7 +279,9 @@ fn show_lags(broker: &Broker) {
         .iter()
         .filter(|lag| coordinated.contains(&lag.coordinated_in))
     {
-        let (group, topic, open) = (lag.group.to_string(), lag.topic.to_string(), lag.open);
+        let group = lag.group.to_string();
+        let topic = lag.topic.to_string();
+        let open = lag.open;
         let label = GroupLabel {
             group: group.clone(),
             topic: topic.clone(),
@@ -352,7 +354,8 @@ fn show_lags(broker: &Broker) {
 
 /// Sets the gauges that are derived from the broker's current state.
 fn show_state(broker: &Broker) {
-    let (metrics, status) = (&broker.inner.metrics, broker.status());
+    let metrics = &broker.inner.metrics;
+    let status = broker.status();
     metrics.controller_epoch.set(gauge(status.epoch.0));
     metrics
         .delayed_waiting
@@ -393,7 +396,8 @@ fn show_state(broker: &Broker) {
 
 fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
-    let (mut below, mut replicas) = (0, Vec::new());
+    let mut below = 0;
+    let mut replicas = Vec::new();
     for (at, view) in views {
         let Some(topic) = image.topics.get(&at.topic) else {
             continue;

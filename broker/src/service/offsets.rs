@@ -93,7 +93,8 @@ impl Service {
             .broker
             .online_view(tp)
             .ok_or_else(|| nobody(tp.partition))?;
-        let (log_start, end) = (view.log_start, view.visible_end());
+        let log_start = view.log_start;
+        let end = view.visible_end();
         match start {
             Start::Offset(offset) => Ok(offset),
             Start::Earliest => Ok(log_start),
@@ -238,10 +239,8 @@ impl Service {
         query: TimeQuery,
         isolation: Isolation,
     ) -> ServiceResult<Option<Timestamped>> {
-        let (at, offsets) = (
-            view.ends.partition,
-            view.ends.log_start..view.end(isolation),
-        );
+        let at = view.ends.partition;
+        let offsets = view.ends.log_start..view.end(isolation);
         if offsets.is_empty() {
             return Ok(None);
         }

@@ -183,7 +183,8 @@ pub(crate) struct Indexed {
 
 impl From<Page> for Indexed {
     fn from(page: Page) -> Self {
-        let (reach, mut starts) = (page.from..page.end(), Vec::new());
+        let reach = page.from..page.end();
+        let mut starts = Vec::new();
         for (index, batch) in page.batches.iter().enumerate() {
             let all = batch
                 .starts()
@@ -355,7 +356,8 @@ mod tests {
         for _ in 0..10 {
             builder.push(None, b"", ValueKind::Bytes, &vec![0; 100 << 10]);
         }
-        let (leader_epoch, replica) = (LeaderEpoch(1), BrokerId(1));
+        let leader_epoch = LeaderEpoch(1);
+        let replica = BrokerId(1);
         let batches = vec![builder.build(from, leader_epoch, 0).unwrap()];
         let head = PageHead {
             from,

@@ -87,14 +87,13 @@ impl Service {
         let bounds = planned
             .await
             .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
-        let (id, partitions) = (
-            topic.id,
-            bounds
-                .iter()
-                .map(|(partition, _)| *partition)
-                .collect::<Vec<_>>(),
-        );
-        let (mut log_starts, mut errors) = (Vec::new(), Vec::new());
+        let id = topic.id;
+        let partitions = bounds
+            .iter()
+            .map(|(partition, _)| *partition)
+            .collect::<Vec<_>>();
+        let mut log_starts = Vec::new();
+        let mut errors = Vec::new();
         let results = self.purge_partitions(cx, topic, bounds, deadline).await?;
         for (partition, result) in partitions.into_iter().zip(results) {
             match result {
@@ -168,10 +167,12 @@ impl Service {
         partitions: Vec<(u32, Option<Offset>)>,
         deadline: Instant,
     ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
-        let (service, cx) = (self.clone(), cx.clone());
+        let service = self.clone();
+        let cx = cx.clone();
         // Run in a separate task, so that the deletion is audited even if the client disconnects.
         let task = tokio::spawn(async move {
-            let (service, topic) = (&service, &topic);
+            let service = &service;
+            let topic = &topic;
             let purges = futures::stream::iter(partitions).map(|(partition, before)| async move {
                 service
                     .purge_at_leader(topic.partition(partition)?, before, deadline)

@@ -280,7 +280,9 @@ impl Follower {
     /// Resolves the start offsets of partitions that have no committed offset. Lookups that fail
     /// are retried later.
     async fn begin(&mut self) {
-        let (service, topic, stream) = (&self.service, &self.topic, &self.stream);
+        let service = &self.service;
+        let topic = &self.topic;
+        let stream = &self.stream;
         let found = join_all(stream.unplaced().into_iter().map(async |partition| {
             let start = if stream.is_newer(partition) {
                 Start::Earliest

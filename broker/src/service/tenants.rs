@@ -16,7 +16,8 @@ impl Service {
     /// 401 or 503.
     pub(crate) async fn tenants(&self, cx: &Context) -> ServiceResult<Vec<TenantDescription>> {
         cx.is_authenticated()?;
-        let (image, monitors) = (self.image().await?, cx.principal.monitors());
+        let image = self.image().await?;
+        let monitors = cx.principal.monitors();
         let listed = image
             .tenants
             .iter()

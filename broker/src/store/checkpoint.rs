@@ -98,7 +98,8 @@ impl LogKeeper {
                 "the write-ahead log is growing, because the disk is full or another program is reading the file"
             );
         }
-        (self.added, self.checkpointed) = (0, Some(Instant::now()));
+        self.added = 0;
+        self.checkpointed = Some(Instant::now());
         Ok(())
     }
 }

@@ -195,7 +195,8 @@ pub(super) fn rows_of<T>(
     let mut statement = sql.prepare_cached(&format!(
         "SELECT * FROM {table} WHERE part = ?1 ORDER BY 1, 2"
     ))?;
-    let (count, mut digest) = (statement.column_count(), 0);
+    let count = statement.column_count();
+    let mut digest = 0;
     let rows = statement.query_map([part], |row| {
         digest ^= hash((0..count).map(|index| row.get_ref_unwrap(index)));
         read(row)

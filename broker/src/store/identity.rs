@@ -82,7 +82,8 @@ pub(super) fn compare(
     known: Option<i64>,
 ) -> Result<Option<i64>, OpenError> {
     let stored = stored(records).map_err(|source| OpenError::sqlite(&paths.records, source))?;
-    let (meta, records) = (paths.meta.clone(), paths.records.clone());
+    let meta = paths.meta.clone();
+    let records = paths.records.clone();
     let Some((_, boot)) = stored.filter(|(storage_id, _)| *storage_id == hard.storage_id) else {
         return Err(OpenError::Torn { meta, records });
     };

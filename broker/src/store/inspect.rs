@@ -243,7 +243,8 @@ impl Source {
         }
         self.replicas.sort();
         for (topic, at) in &self.replicas {
-            let (log, part) = (&logs[at], logs[at].part);
+            let log = &logs[at];
+            let part = logs[at].part;
             let numbers = [
                 part.log_start,
                 part.high_watermark,
@@ -414,7 +415,8 @@ impl Source {
         if self.loaded.chunk != Some(chunk) {
             let (partition, range) = self.chunks[chunk].clone();
             let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
-            let (mut at, mut rows) = (range.start, Vec::new());
+            let mut at = range.start;
+            let mut rows = Vec::new();
             while at < range.end {
                 let more = match self.read(partition, at..range.end) {
                     Err(StoreError::Corrupt { .. }) if self.skips_corrupt => {
@@ -442,7 +444,8 @@ impl Source {
     fn load_records(&mut self, chunk: usize) -> Result<&Records, StoreError> {
         self.load(chunk)?;
         if self.loaded.records.is_none() {
-            let (partition, mut records) = (self.chunks[chunk].0, BTreeMap::new());
+            let partition = self.chunks[chunk].0;
+            let mut records = BTreeMap::new();
             let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
             for row in &self.loaded.rows {
                 let opened = self.open(partition, row);
@@ -526,7 +529,8 @@ impl Source {
 /// Returns the offset ranges of the transactional batches that have no commit marker below the high
 /// watermark.
 fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Range<Offset>> {
-    let (mut commits, mut ranges) = (BTreeMap::new(), Vec::new());
+    let mut commits = BTreeMap::new();
+    let mut ranges = Vec::new();
     for batch in batches
         .iter()
         .rev()
@@ -545,7 +549,8 @@ fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Rang
 /// Divides the offsets below `end` into ranges of about [`CHUNK_BYTES`], given the sizes of
 /// consecutive pieces.
 fn chunks(end: Offset, pieces: impl Iterator<Item = (Range<Offset>, u64)>) -> Vec<Range<Offset>> {
-    let (mut bounds, mut pending) = (vec![0], 0);
+    let mut bounds = vec![0];
+    let mut pending = 0;
     for (range, bytes) in pieces {
         pending += bytes;
         let count = pending / CHUNK_BYTES;

@@ -214,7 +214,8 @@ impl KeyIndex {
         view: &ReplicaView,
         batches: &[Batch],
     ) -> Result<(), StoreError> {
-        let (mut progress, mut entries) = (from.progress, Vec::new());
+        let mut progress = from.progress;
+        let mut entries = Vec::new();
         for batch in batches.chunks(1) {
             let read = progress.read(view, batch, |key, entry| {
                 entries.push((self.hash(partition.topic, key), entry))

@@ -59,7 +59,8 @@ impl SealedWrite {
         transaction: &mut Transaction<'_>,
         is_direct: bool,
     ) -> Result<(), StoreError> {
-        let (write, sql) = (&self.write, transaction.sql);
+        let write = &self.write;
+        let sql = transaction.sql;
         let partition = write.partition;
         receipts::write(sql, &self.receipts, &write.removed_receipts)?;
         let stored = transaction.take(partition);
@@ -173,7 +174,8 @@ impl SealedWrite {
         is_direct: bool,
     ) -> Result<(), StoreError> {
         for (index, (row, producer)) in self.rows.iter().enumerate() {
-            let (header, end) = (row.header, draft.part.log_end);
+            let header = row.header;
+            let end = draft.part.log_end;
             if header.base != end || header.end() >= OFFSET_END {
                 return misfit(
                     draft.partition,
@@ -258,7 +260,9 @@ fn truncate(
     draft: &mut Draft<'_>,
     end: Offset,
 ) -> Result<(), StoreError> {
-    let (sql, partition, part) = (transaction.sql, draft.partition, draft.part);
+    let sql = transaction.sql;
+    let partition = draft.partition;
+    let part = draft.part;
     sql.prepare_cached("DELETE FROM epoch WHERE part = ?1 AND start_offset >= ?2")?
         .execute([part.id, integer(end.min(OFFSET_END))])?;
     if end >= part.log_end {
@@ -300,6 +304,7 @@ fn truncate(
         );
     }
     draft.swap(sql, &old, &kept)?;
-    (draft.part.log_end, draft.part.saved_end) = (end, end);
+    draft.part.log_end = end;
+    draft.part.saved_end = end;
     Ok(producers::truncate(sql, part.id, end)?)
 }

@@ -195,7 +195,8 @@ impl Store {
         if batches.is_empty() || self.history(partition) != Some(history) {
             return Err(IndexError::Outdated);
         }
-        let (index, view) = (Arc::clone(&self.key_index), view.clone());
+        let index = Arc::clone(&self.key_index);
+        let view = view.clone();
         let added =
             tokio::task::spawn_blocking(move || index.add(partition, mark, &view, &batches));
         Ok(added.await.unwrap_or(Err(StoreError::Closed))?)
@@ -218,7 +219,8 @@ impl Store {
         let Some(batch) = batches.into_iter().next() else {
             return Ok(None);
         };
-        let (base_offset, appended_ms) = (batch.base_offset(), batch.base_timestamp_ms());
+        let base_offset = batch.base_offset();
+        let appended_ms = batch.base_timestamp_ms();
         let compared = tokio::task::spawn_blocking(move || {
             let mut found = None;
             each_key(&batch, |its_key, entry| {

@@ -44,7 +44,8 @@ pub(super) fn write(
         forget.execute([gone.0.as_bytes()])?;
     }
     let frame = image.frame_to_json().map_err(StoreError::Image)?;
-    let (epoch, version) = (signed(image.at.epoch.0)?, signed(image.at.version)?);
+    let epoch = signed(image.at.epoch.0)?;
+    let version = signed(image.at.version)?;
     let count = u32::try_from(image.topics.len()).expect("the size of metadata is limited");
     connection
         .prepare_cached(
@@ -113,9 +114,7 @@ pub(super) fn read(connection: &Connection, path: &Path) -> Result<Option<Arc<Im
 /// Reads a hash from column `index` and a text from the next column. Returns the text, or `None` if
 /// it doesn't match the hash.
 fn checked(row: &Row<'_>, index: usize) -> rusqlite::Result<Option<Vec<u8>>> {
-    let (expected, text) = (
-        row.get::<_, Vec<u8>>(index)?,
-        row.get::<_, Vec<u8>>(index + 1)?,
-    );
+    let expected = row.get::<_, Vec<u8>>(index)?;
+    let text = row.get::<_, Vec<u8>>(index + 1)?;
     Ok((Sha256::digest(&text)[..] == expected[..]).then_some(text))
 }

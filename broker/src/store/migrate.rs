@@ -57,7 +57,8 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
 /// An SQLite or operating system error, including when another program has the file open. No record
 /// is lost.
 pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, OpenError> {
-    let (next, segment) = (next_path(paths), paths.segment(MIGRATED));
+    let next = next_path(paths);
+    let segment = paths.segment(MIGRATED);
     if let Some(id) = paths.segment_files()?.first() {
         return Err(OpenError::OtherTimes {
             meta: paths.segment(*id),

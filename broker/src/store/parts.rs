@@ -95,7 +95,8 @@ pub(super) fn save(
     partition: TopicPartition,
     part: &mut Part,
 ) -> rusqlite::Result<()> {
-    (part.saved_end, part.is_unsaved) = (part.log_end, false);
+    part.saved_end = part.log_end;
+    part.is_unsaved = false;
     sql.prepare_cached(
         "INSERT INTO part VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, checksum(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10))
          ON CONFLICT(id) DO UPDATE SET leader_epoch = excluded.leader_epoch, log_start = excluded.log_start,

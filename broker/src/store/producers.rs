@@ -54,7 +54,8 @@ impl Update {
     pub(super) fn of<'a>(rows: impl Iterator<Item = &'a HeadRow>) -> Self {
         let mut update = Self::default();
         for stored in rows.filter(|stored| stored.producers.len() >= PRODUCER_BYTES) {
-            let (header, mut bytes) = (stored.row.header, &stored.producers[..]);
+            let header = stored.row.header;
+            let mut bytes = &stored.producers[..];
             let id = Uuid::from_u128(bytes.get_u128());
             let producer = Producer {
                 id,
@@ -62,7 +63,9 @@ impl Update {
                 first_sequence: bytes.get_u32(),
             };
             if !id.is_nil() {
-                let (count, base_offset, timestamp_ms) = (header.count, header.base, header.max_ts);
+                let count = header.count;
+                let base_offset = header.base;
+                let timestamp_ms = header.max_ts;
                 update.added.insert(
                     (id, base_offset),
                     ProducerBatch {

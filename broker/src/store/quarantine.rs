@@ -42,7 +42,8 @@ impl CorruptVolume {
     /// # Errors
     /// An operating system error. The next startup resumes the move.
     pub(crate) fn quarantine(self) -> Result<PathBuf, OpenError> {
-        let (dir, unfinished) = (&self.paths.dir, self.paths.dir.join(UNFINISHED));
+        let dir = &self.paths.dir;
+        let unfinished = self.paths.dir.join(UNFINISHED);
         std::fs::create_dir(&unfinished).map_err(io("create", &unfinished))?;
         sync_directory(dir).map_err(io("sync", dir))?;
         move_files(&self.paths)

@@ -195,7 +195,9 @@ fn span(
             .filter(|now| now.id == part)
             .map_or(Offset::MAX, |now| now.log_start)
     };
-    let (mut in_catalog, mut at, mut is_final) = (None, offsets.start, false);
+    let mut in_catalog = None;
+    let mut at = offsets.start;
+    let mut is_final = false;
     catalog::walk(sql, part, offsets.clone(), |extent| {
         extent
             .verify_follows(at)
@@ -203,7 +205,8 @@ fn span(
         at = extent.end;
         if extent.producer_ts > floor_ms || (extent.producer_ts == floor_ms && in_catalog.is_none())
         {
-            (in_catalog, floor_ms) = (Some(extent.start..extent.end), extent.producer_ts);
+            in_catalog = Some(extent.start..extent.end);
+            floor_ms = extent.producer_ts;
             is_final = query != TimeQuery::Greatest;
         }
         Ok(!is_final)

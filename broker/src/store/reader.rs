@@ -186,7 +186,8 @@ impl Page {
     /// Adds rows, and returns whether there is space for more.
     fn add(&mut self, shared: &Shared, rows: &[Row]) -> Result<bool, StoreError> {
         for row in rows {
-            let (partition, base_offset) = (self.partition, row.header.base);
+            let partition = self.partition;
+            let base_offset = row.header.base;
             let stored = row.open(partition, &shared.sealer)?;
             if self.view.as_ref().is_some_and(|view| view.hides(&stored)) {
                 continue;

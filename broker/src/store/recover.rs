@@ -75,7 +75,8 @@ fn load(
     sql: &rusqlite::Transaction<'_>,
     mut visit: impl FnMut(TopicPartition, &mut Row),
 ) -> rusqlite::Result<(Logs, Found)> {
-    let (mut logs, mut found) = (parts::load(sql)?, Found::default());
+    let mut logs = parts::load(sql)?;
+    let mut found = Found::default();
     let mut last_part: i64 = sql.query_row(
         "SELECT max(coalesce((SELECT max(id) FROM part), 0), coalesce((SELECT max(part) FROM dropped), 0))",
         [],
@@ -159,7 +160,8 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> rusqlite::Result<Ve
 /// that their sizes add up.
 fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(), StoreError> {
     let misfit = |detail: String| Err(StoreError::Misfit { partition, detail });
-    let (log_start, log_end) = (log.part.log_start, log.part.log_end);
+    let log_start = log.part.log_start;
+    let log_end = log.part.log_end;
 
     let extents = catalog::extents(sql, log.part.id, 0..Offset::MAX, usize::MAX)?;
     let bytes = extents
@@ -209,11 +211,13 @@ pub(super) fn check_segments(
     sql: &Connection,
     head: &Head,
 ) -> Result<(), OpenError> {
-    let (segments, paths) = (&shared.segments, &shared.segments.paths);
+    let segments = &shared.segments;
+    let paths = &shared.segments.paths;
     let failed = |source| OpenError::sqlite(&paths.records, source);
     let mut files = paths.segment_files()?;
     for entry in catalog::segments(sql, None).map_err(failed)? {
-        let (path, is_listed) = (paths.segment(entry.id), files.remove(&entry.id));
+        let path = paths.segment(entry.id);
+        let is_listed = files.remove(&entry.id);
         if entry.live_bytes == 0 {
             continue;
         }

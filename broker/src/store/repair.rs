@@ -183,7 +183,9 @@ impl Store {
             copied: 0,
             compacted_end: None,
         };
-        let (mut local, mut copies, mut bytes) = (VecDeque::new(), VecDeque::<Batch>::new(), 0);
+        let mut local = VecDeque::new();
+        let mut copies = VecDeque::<Batch>::new();
+        let mut bytes = 0;
         while piece.offsets.end < extent.end && bytes < PIECE_BYTES {
             let wanted = piece.offsets.end..extent.end;
             if local.is_empty() && wanted.start >= local_start {

@@ -54,7 +54,8 @@ struct Scan {
 
 impl Scan {
     fn new(log: &Log, kept: Kept) -> Self {
-        let (log_start, log_end) = (log.part.log_start, log.part.log_end);
+        let log_start = log.part.log_start;
+        let log_end = log.part.log_end;
         Self {
             kept,
             log_start,
@@ -80,7 +81,8 @@ impl Scan {
     }
 
     fn pass(&mut self, end: Offset, bytes: u64) {
-        (self.bytes, self.steps) = (self.bytes.saturating_sub(bytes), self.steps + 1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.steps = self.steps + 1;
         self.found.to = Some(end).filter(|end| *end > self.log_start);
     }
 

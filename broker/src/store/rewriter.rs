@@ -46,8 +46,9 @@ impl Rewriter {
     pub(super) fn run(mut self, mut requests: mpsc::Receiver<Request>) -> Result<(), StoreError> {
         let tick = self.shared.tuning.scaled(TICK);
         let mut reclaim = reclaim::Reclaim::default();
-        let (mut flush_at, mut delete_at, mut copy_at) =
-            (Instant::now(), Instant::now(), Instant::now());
+        let mut flush_at = Instant::now();
+        let mut delete_at = Instant::now();
+        let mut copy_at = Instant::now();
         while !self.turns.is_stopping.load(Ordering::Relaxed) {
             self.shared.corruption.check_catalog()?;
             if Instant::now() >= flush_at {

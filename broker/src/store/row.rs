@@ -68,7 +68,8 @@ impl Row {
     /// Encrypts a batch if the broker has a key.
     pub(super) fn new(partition: TopicPartition, batch: &Batch, sealer: &Sealer) -> Self {
         let (data, seal) = sealer.seal(partition, batch);
-        let (header, producer_ts) = (Header::of(batch), batch.max_producer_timestamp_ms());
+        let header = Header::of(batch);
+        let producer_ts = batch.max_producer_timestamp_ms();
         Self {
             header,
             producer_ts,

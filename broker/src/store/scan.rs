@@ -72,7 +72,8 @@ impl<'a> Scan<'a> {
     }
 
     fn read(&self, bytes_max: u64) -> Result<(i64, Vec<Row>), StoreError> {
-        let (partition, end) = (self.partition, self.wanted.end);
+        let partition = self.partition;
+        let end = self.wanted.end;
         let mut failed = None;
         loop {
             let truncations = self.truncations();

@@ -158,10 +158,8 @@ impl Segments {
         wanted: Range<Offset>,
         (columns, bytes_max): (Columns, u64),
     ) -> Result<Vec<Row>, StoreError> {
-        let (wanted, mut rows) = (
-            wanted.start.max(extent.start)..wanted.end.min(extent.end),
-            Vec::new(),
-        );
+        let wanted = wanted.start.max(extent.start)..wanted.end.min(extent.end);
+        let mut rows = Vec::new();
         let read = self.with(extent.segment, |sql| {
             select(sql, extent, &wanted, (columns, bytes_max), &mut rows)
         });
@@ -197,7 +195,8 @@ impl Segments {
         (wanted, columns): (Range<Offset>, Columns),
         mut visit: impl FnMut(Row) -> bool,
     ) -> Result<(), StoreError> {
-        let (mut at, end) = (wanted.start.max(extent.start), wanted.end.min(extent.end));
+        let mut at = wanted.start.max(extent.start);
+        let end = wanted.end.min(extent.end);
         while at < end {
             for row in self.rows(partition, extent, at..end, (columns, 1 << 20))? {
                 at = row.header.end();
@@ -228,9 +227,11 @@ impl Segments {
         } else {
             at..extent.end
         };
-        let (mut bytes, mut end) = (0, side.start);
+        let mut bytes = 0;
+        let mut end = side.start;
         self.walk(partition, extent, (side.clone(), Columns::Header), |row| {
-            (bytes, end) = (bytes + row.bytes, row.header.end());
+            bytes = bytes + row.bytes;
+            end = row.header.end();
             bytes < MEASURED_BYTES_MAX
         })?;
         if end < side.end {
@@ -276,7 +277,8 @@ fn select(
         extent.row_of(wanted.start),
         extent.row_of(wanted.end),
     ])?;
-    let (mut at, mut bytes) = (wanted.start, 0);
+    let mut at = wanted.start;
+    let mut bytes = 0;
     while let Some(stored) = found.next()? {
         let id: i64 = stored.get(0)?;
         if id < extent.first_row || stored.get::<_, i64>(10)? != extent.part {
@@ -290,7 +292,8 @@ fn select(
         {
             break;
         }
-        (at, bytes) = (row.header.end(), bytes + row.bytes);
+        at = row.header.end();
+        bytes = bytes + row.bytes;
         rows.push(row);
         if bytes >= bytes_max {
             break;

@@ -92,14 +92,16 @@ pub(super) fn load(
 /// Shrinks `pubsub.sqlite`. This erases the records that remain in its free pages and dead rows,
 /// which may be unencrypted or encrypted with an earlier key.
 fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
-    let (transaction, mut head) = (records.unchecked_transaction()?, found.head);
+    let transaction = records.unchecked_transaction()?;
+    let mut head = found.head;
     found
         .dead
         .iter()
         .try_for_each(|row| head.delete(&transaction, *row))?;
     head.save_digest(records, digest::tracked(records)?)?;
     transaction.commit()?;
-    (found.head, found.dead) = (head, Vec::new());
+    found.head = head;
+    found.dead = Vec::new();
     records.execute_batch("VACUUM")?;
     checkpoint::finish(records)?;
     checkpoint::keep_log_on_close(records, true)
@@ -156,7 +158,8 @@ impl Launch {
             must_flush,
             vacuums: vacuum,
         };
-        let (stopper, to_writer) = (Arc::clone(&turns), jobs.downgrade());
+        let stopper = Arc::clone(&turns);
+        let to_writer = jobs.downgrade();
         let rewriting = Builder::new()
             .name("store-rewriter".to_owned())
             .spawn(move || {

@@ -248,7 +248,8 @@ fn spans(batches: &[Batch]) -> Vec<(Offset, Offset)> {
 /// Copies the files as a crash would leave them, at a moment without background work.
 async fn copy_of(store: &Store) -> TempDir {
     store.drain(false).await;
-    let (dir, copy) = (&store.shared.segments.paths.dir, TempDir::new().unwrap());
+    let dir = &store.shared.segments.paths.dir;
+    let copy = TempDir::new().unwrap();
     std::fs::create_dir(copy.path().join("segments")).unwrap();
     let segments = std::fs::read_dir(dir.join("segments")).unwrap();
     let segments = segments.map(|entry| Path::new("segments").join(entry.unwrap().file_name()));
@@ -268,10 +269,8 @@ async fn copy_of(store: &Store) -> TempDir {
 
 /// Flips a byte of the stored batch at `base` of a closed volume's first log.
 fn flip(file: &Path, table: &str, base: i64, at: usize) {
-    let (file, which) = (
-        Connection::open(file).unwrap(),
-        format!("WHERE part = 1 AND base_offset = {base}"),
-    );
+    let file = Connection::open(file).unwrap();
+    let which = format!("WHERE part = 1 AND base_offset = {base}");
     let mut data: Vec<u8> = file
         .query_row(&format!("SELECT data FROM {table} {which}"), [], |row| {
             row.get(0)

@@ -380,7 +380,8 @@ impl Space {
     /// free space. However, a quarter of the threshold must be free outside the file, because the
     /// write-ahead log grows before pages are reused.
     pub(crate) fn is_full(&self) -> bool {
-        let (free, least) = (self.free_bytes(), self.free_bytes_min());
+        let free = self.free_bytes();
+        let least = self.free_bytes_min();
         self.is_blocked.load(Ordering::Relaxed)
             || free < least / 4
             || free.saturating_add(self.reusable.load(Ordering::Relaxed)) < least

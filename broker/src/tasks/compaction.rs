@@ -33,7 +33,8 @@ const STEP_BYTES: usize = 1 << 20;
 /// None; a log that can't be read now is retried later.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
-        let (mut due, mut paused) = (HashMap::new(), HashMap::new());
+        let mut due = HashMap::new();
+        let mut paused = HashMap::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let logs = compacted(&broker);
@@ -313,7 +314,8 @@ async fn round(
             break;
         };
         let (changes, returned) = aside(partition, batches, {
-            let (remembered, view) = (remembered.clone(), view.clone());
+            let remembered = remembered.clone();
+            let view = view.clone();
             move |batches| decide(way, &remembered, &view, batches)
         })
         .await?;
@@ -356,7 +358,8 @@ async fn learn(
     part: std::ops::Range<Offset>,
     keys_max: usize,
 ) -> Result<(Newest, Offset), StoreError> {
-    let (mut newest, mut at) = (Newest::default(), part.start);
+    let mut newest = Newest::default();
+    let mut at = part.start;
     while at < part.end && newest.keys() < keys_max {
         let batches = store.read(partition, at, part.end, STEP_BYTES).await?;
         let Some(end) = batches.last().map(Batch::end_offset) else {
@@ -401,7 +404,8 @@ fn decide(
 ) -> Result<(Vec<Change>, Compaction), BatchError> {
     let mut changes: BTreeMap<Offset, Change> = BTreeMap::new();
     for old in batches {
-        let (base_offset, before) = (old.base_offset(), way.gap().cloned());
+        let base_offset = old.base_offset();
+        let before = way.gap().cloned();
         match way.next(
             &old,
             remembered.contains(&base_offset),
@@ -470,8 +474,10 @@ mod tests {
     }
 
     fn opened(dir: &Path) -> Opened {
-        let (dir, broker_id) = (dir.to_owned(), BrokerId(1));
-        let (key, keys_old) = (None, Vec::new());
+        let dir = dir.to_owned();
+        let broker_id = BrokerId(1);
+        let key = None;
+        let keys_old = Vec::new();
         open(StoreConfig {
             dir,
             broker_id,
@@ -645,10 +651,8 @@ mod tests {
         let Opened { store, .. } = opened(dir.path());
         // A round reads at least one step of `STEP_BYTES`, which holds about ten records of this
         // size.
-        let (keys, value) = (
-            (0..25).map(|key| key.to_string()).collect::<Vec<_>>(),
-            format!("\"{}\"", "x".repeat(100_000)),
-        );
+        let keys = (0..25).map(|key| key.to_string()).collect::<Vec<_>>();
+        let value = format!("\"{}\"", "x".repeat(100_000));
         let twice: Vec<_> = keys
             .iter()
             .chain(&keys)

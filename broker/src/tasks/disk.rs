@@ -53,7 +53,8 @@ pub(crate) async fn save_and_report(
     broker: Broker,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    let (store, metric) = (&broker.inner.store, &broker.inner.metrics.store_key_bytes);
+    let store = &broker.inner.store;
+    let metric = &broker.inner.metrics.store_key_bytes;
     let mut used = BTreeSet::<String>::new();
     let work = async {
         loop {
@@ -101,7 +102,8 @@ const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// Never.
 pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
-    let (mut healthy, mut reserve) = (true, true);
+    let mut healthy = true;
+    let mut reserve = true;
     let mut was_backlogged = false;
     let mut told: Option<Instant> = None;
     while cancel

@@ -25,7 +25,8 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// None: the index can always be rebuilt.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
-        let (mut saved_at, mut has_failed) = (Instant::now(), false);
+        let mut saved_at = Instant::now();
+        let mut has_failed = false;
         loop {
             let result = round(&broker, &mut saved_at).await;
             if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
@@ -55,12 +56,14 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
     let Some(image) = broker.image() else {
         return Ok(false);
     };
-    let (store, wanted) = (&broker.inner.store, compacted_replicas(broker, &image));
+    let store = &broker.inner.store;
+    let wanted = compacted_replicas(broker, &image);
     let index = store.key_index();
     index
         .retain(|partition| wanted.contains(&partition))
         .await?;
-    let (mut lag, mut continues) = (0, false);
+    let mut lag = 0;
+    let mut continues = false;
     for partition in wanted {
         let Some(views) = broker
             .view(partition)

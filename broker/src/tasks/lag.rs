@@ -75,7 +75,8 @@ fn lags(
                 let Some(entry) = known.and_then(|(at, _)| image.topics.get(&at.topic)) else {
                     continue;
                 };
-                let (group, topic) = (group.clone(), entry.name.clone());
+                let group = group.clone();
+                let topic = entry.name.clone();
                 let mut lag = Lag {
                     coordinated_in: *no,
                     group,

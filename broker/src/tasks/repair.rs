@@ -70,7 +70,8 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     };
     report();
 
-    let (mut failed, mut segments) = (BTreeSet::new(), BTreeSet::new());
+    let mut failed = BTreeSet::new();
+    let mut segments = BTreeSet::new();
     for (partition, offset) in store.corruption().offsets() {
         let repaired = repair(broker, partition, offset, &mut segments).await;
         if !repaired

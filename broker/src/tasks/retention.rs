@@ -43,7 +43,8 @@ struct LastCheck {
 /// # Errors
 /// None; a log that can't be read now is retried later.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
-    let (mut images, mut logs) = (broker.images(), HashMap::new());
+    let mut images = broker.images();
+    let mut logs = HashMap::new();
     images.mark_changed();
     while cancel
         .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))

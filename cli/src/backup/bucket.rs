@@ -139,10 +139,8 @@ impl Bucket {
         let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
             error.source()
         });
-        let (text, cause) = (
-            error.to_string(),
-            causes.last().map(ToString::to_string).unwrap_or_default(),
-        );
+        let text = error.to_string();
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
         let text = if text.contains(&cause) {
             text
         } else {

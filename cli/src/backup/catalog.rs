@@ -205,7 +205,8 @@ async fn report(
         None,
         "{spinner} {bytes} verified, {elapsed}",
     );
-    let (mut sound, mut failures) = (Vec::new(), Failures::default());
+    let mut sound = Vec::new();
+    let mut failures = Failures::default();
     for id in ids {
         let checked = match (bucket.manifest(&id).await, &verifier) {
             (Ok(mut manifest), Some(verifier)) => {

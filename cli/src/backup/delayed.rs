@@ -62,7 +62,9 @@ pub(super) async fn collect(
         .map(|topic| topic.name.clone())
         .zip(0..)
         .collect();
-    let (backup, mut waiting, mut next) = (Backup::new(client), Vec::new(), Some(0));
+    let backup = Backup::new(client);
+    let mut waiting = Vec::new();
+    let mut next = Some(0);
     while let Some(cursor) = next {
         let mut reader = Reader {
             backup: &backup,
@@ -140,7 +142,8 @@ impl Reader<'_> {
                 let Some(&topic) = self.topics.get(&added.topic) else {
                     continue;
                 };
-                let (partition, due_ms) = (added.partition, added.due_ms);
+                let partition = added.partition;
+                let due_ms = added.due_ms;
                 // Once the end offsets are known, a batch for a partition without one must have
                 // been published during the backup, and is skipped.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {

@@ -153,10 +153,8 @@ impl<'a> ChunkWriter<'a> {
         compacted: bool,
         known: Uploaded,
     ) -> Self {
-        let (done, cutter) = (
-            known.chunks[..known.complete].to_vec(),
-            Cutter::new(&known.chunks),
-        );
+        let done = known.chunks[..known.complete].to_vec();
+        let cutter = Cutter::new(&known.chunks);
         Self {
             upload,
             partition,
@@ -198,7 +196,8 @@ impl LogWriter<'_> {
             }
             Self::Chunks(writer) => {
                 writer.cutter.cut();
-                (writer.done, writer.known.start) = (Vec::new(), start);
+                writer.done = Vec::new();
+                writer.known.start = start;
                 Ok(())
             }
         }
@@ -240,10 +239,8 @@ impl LogWriter<'_> {
                         .records
                         .min(chunk.extent.end.saturating_sub(log.start))
                 };
-                let (records, bytes) = (
-                    writer.done.iter().map(live).sum(),
-                    writer.done.iter().map(|it| it.bytes).sum(),
-                );
+                let records = writer.done.iter().map(live).sum();
+                let bytes = writer.done.iter().map(|it| it.bytes).sum();
                 Ok(SavedLog {
                     records: Some(records),
                     bytes,

@@ -46,7 +46,8 @@ impl FileWriter {
 
     /// Discards what was written.
     pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        (self.sum, self.bytes) = (Sha256::new(), 0);
+        self.sum = Sha256::new();
+        self.bytes = 0;
         let cleared = self
             .file
             .rewind()
@@ -100,7 +101,9 @@ pub(super) fn verify(
 ) -> Result<(), Failure> {
     let path = dir.join(file);
     let sum = || {
-        let (mut file, mut sum, mut length) = (File::open(&path)?, Sha256::new(), 0);
+        let mut file = File::open(&path)?;
+        let mut sum = Sha256::new();
+        let mut length = 0;
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let count = file.read(&mut chunk)?;

@@ -319,7 +319,8 @@ impl Manifest {
     /// Writes the manifest atomically, so that either the old or the new one is always there in
     /// full.
     pub(super) fn store(&self, dir: &Path) -> Result<(), Failure> {
-        let (path, new) = (dir.join(NAME), dir.join("manifest.json.new"));
+        let path = dir.join(NAME);
+        let new = dir.join("manifest.json.new");
         let text = serde_json::to_vec_pretty(self).expect("keys are strings");
         let write = || {
             let mut file = File::create(&new)?;
@@ -341,7 +342,8 @@ impl Manifest {
         }
         if !names.is_empty() {
             self.topics.retain(|topic| names.contains(&topic.name));
-            (self.grants, self.tenants) = (None, None);
+            self.grants = None;
+            self.tenants = None;
         }
         self.drop_lost_positions();
         Ok(())

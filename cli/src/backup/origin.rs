@@ -56,7 +56,8 @@ impl<'a> Origin<'a> {
                 }
             }
             Self::Bucket(bucket) => {
-                let (current, rest) = (Box::new(std::io::empty()), Some((bucket, chunks.iter())));
+                let current = Box::new(std::io::empty());
+                let rest = Some((bucket, chunks.iter()));
                 Reader {
                     path: file.to_owned(),
                     current,

@@ -74,7 +74,8 @@ impl Source {
             .batches
             .last()
             .map_or(from.max(read.high_watermark), Batch::end_offset);
-        (page.batches, page.high_watermark) = (read.batches, read.high_watermark);
+        page.batches = read.batches;
+        page.high_watermark = read.high_watermark;
         Ok(page)
     }
 
@@ -116,7 +117,8 @@ impl Source {
         if let Some(last) = saved
             && (self.compacted || !self.still_has(&last).await?)
         {
-            (saved, known.complete) = (None, 0);
+            saved = None;
+            known.complete = 0;
         }
         let writer = ChunkWriter::new(upload, (self.id, self.partition), self.compacted, known);
         Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
@@ -164,8 +166,10 @@ impl Source {
     ) -> Result<SavedLog, Stop> {
         let (mut writer, saved) = self.writer(to, &file).await?;
         let (start, next) = saved.map_or((0, 0), |(start, saved)| (start, saved.end));
-        let (mut span, mut last, mut at, mut stalled) =
-            (None::<Span>, saved.map(|(_, saved)| saved), now(), 0);
+        let mut span = None::<Span>;
+        let mut last = saved.map(|(_, saved)| saved);
+        let mut at = now();
+        let mut stalled = 0;
         loop {
             let page = self.page(span.map_or(next, |span| span.next)).await?;
             let span = span.get_or_insert(Span {
@@ -192,7 +196,8 @@ impl Source {
                 at = now();
             }
             if span.next >= span.end {
-                let (partition, Span { start, end, .. }) = (self.partition, *span);
+                let partition = self.partition;
+                let Span { start, end, .. } = *span;
                 return Ok(writer
                     .finish(SavedLog {
                         partition,
@@ -315,7 +320,8 @@ mod tests {
             page.batches
                 .push(builder.build(*offset, LeaderEpoch(1), 0).unwrap());
         }
-        (page.next, page.high_watermark) = (next, high_watermark);
+        page.next = next;
+        page.high_watermark = high_watermark;
         span.take(&page).len()
     }
 

@@ -43,7 +43,8 @@ fn stops(bucket: &Bucket, folder: &str, id: &str, unread: Unread) -> Failure {
 
 /// Deletes the backups that are older than `keep`, except the newest of each series.
 pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Failure> {
-    let (mut ids, mut backups) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut backups = Vec::new();
     for id in bucket.list(BACKUPS).await?.into_keys() {
         let manifest = match bucket.manifest(&id).await {
             Ok(manifest) => manifest,

@@ -53,7 +53,8 @@ pub(super) async fn save(
 
 /// Returns the progress of all readers, by topic.
 async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Failure> {
-    let (mut all, mut next) = (BTreeMap::<_, Vec<_>>::new(), Some(0));
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    let mut next = Some(0);
     while let Some(cursor) = next {
         let page = backup.export_progress(cursor).await?;
         page.progress
@@ -94,16 +95,15 @@ async fn write_delayed(
     waiting: &[Waiting],
     spool: &Spool<'_>,
 ) -> Result<(), Failure> {
-    let (mut unread, mut lines) = (
-        waiting.iter().map(|one| one.place).peekable(),
-        Vec::new().into_iter(),
-    );
+    let mut unread = waiting.iter().map(|one| one.place).peekable();
+    let mut lines = Vec::new().into_iter();
     for of_topic in waiting.chunk_by(|one, next| one.topic == next.topic) {
         let topic = &mut topics[of_topic[0].topic];
         let mut writer = to.lines(topic.file("delayed.jsonl"))?;
         for _ in of_topic {
             if lines.len() == 0 {
-                let (mut places, mut bytes) = (Vec::new(), 0);
+                let mut places = Vec::new();
+                let mut bytes = 0;
                 while let Some(place) = unread.next_if(|_| bytes < SPOOL_BYTES) {
                     bytes += place.length;
                     places.push(place);

@@ -84,7 +84,8 @@ impl Checkpoint {
             return Err(failure);
         }
         all.extend(backups.into_keys().map(|id| (id, BACKUPS)));
-        let (mut inherited, mut used) = (Self::default(), Vec::new());
+        let mut inherited = Self::default();
+        let mut used = Vec::new();
         for (id, folder) in all.into_iter().rev().take(SOURCES_MAX) {
             let (earlier, is_predecessor) = match folder {
                 RUNS => (Self::load(bucket, &id).await, false),
@@ -165,7 +166,8 @@ impl<'a> Upload<'a> {
         for _ in 0..STARTS_MAX {
             let (mut checkpoint, mut used) = Checkpoint::inherit(bucket, manifest).await?;
             if full {
-                (checkpoint, used) = (Checkpoint::default(), Vec::new());
+                checkpoint = Checkpoint::default();
+                used = Vec::new();
             }
             // Give every topic an entry, even an empty one. If this run is interrupted, the next
             // run then inherits from this one instead of searching older runs.
@@ -173,11 +175,13 @@ impl<'a> Upload<'a> {
                 .topics
                 .iter()
                 .for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
-            let (id, renewed) = (new_id(), SystemTime::now());
+            let id = new_id();
+            let renewed = SystemTime::now();
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
             // Check that the runs inherited from still exist. If they do, their chunks cannot have
             // been pruned before the new checkpoint was written.
-            let (runs, backups) = (bucket.list(RUNS).await?, bucket.list(BACKUPS).await?);
+            let runs = bucket.list(RUNS).await?;
+            let backups = bucket.list(BACKUPS).await?;
             if used
                 .iter()
                 .all(|(folder, id)| if *folder == RUNS { &runs } else { &backups }.contains_key(id))
@@ -266,7 +270,8 @@ impl<'a> Upload<'a> {
 
     /// Writes checkpoints periodically until a write fails.
     pub(super) async fn keep_checkpointing(&self) -> Failure {
-        let (mut pause, mut last) = (CHECKPOINT_PAUSE_MIN, Instant::now());
+        let mut pause = CHECKPOINT_PAUSE_MIN;
+        let mut last = Instant::now();
         loop {
             tokio::time::sleep(pause).await;
             if self.changed.get() || last.elapsed() >= CHECKPOINT_PAUSE_MAX {
@@ -285,7 +290,8 @@ impl<'a> Upload<'a> {
     pub(super) async fn write_checkpoint(&self) -> Result<(), Failure> {
         self.check_protected()?;
         self.changed.set(false);
-        let (sent, content) = (SystemTime::now(), json(&*self.checkpoint.borrow()));
+        let sent = SystemTime::now();
+        let content = json(&*self.checkpoint.borrow());
         self.bucket.put_document(RUNS, &self.id, content).await?;
         self.renewed.set(sent);
         Ok(())

@@ -182,7 +182,8 @@ impl Superseded {
         let has = |replica: &&Replica| replica.first() == Some(offset);
         let holder = replicas.iter().find(has).expect("one has the lowest");
         let record = holder.records.front().expect("it has a first record");
-        let (keyed, deletes) = (record.key.is_some(), record.value.get() == "null");
+        let keyed = record.key.is_some();
+        let deletes = record.value.get() == "null";
         let key = key(record);
         for replica in replicas.iter_mut() {
             let place = (replica.broker, key.clone());
@@ -295,7 +296,8 @@ fn missing(replicas: &[Replica], firsts: &[Offset]) -> Difference {
 }
 
 fn differ(left: &Replica, right: &Replica) -> Option<Difference> {
-    let (a, b) = (left.records.front()?, right.records.front()?);
+    let a = left.records.front()?;
+    let b = right.records.front()?;
     let fields = [
         ("timestamp", a.ts_ms.to_string(), b.ts_ms.to_string()),
         ("key", key(a), key(b)),
@@ -421,10 +423,8 @@ mod tests {
         };
         let whole = [(0, "a1"), (1, "b1"), (2, "a2"), (3, "c1")];
         let compare = |compacted: &[(Offset, &str)]| {
-            let (mut replicas, mut superseded) = (
-                [keyed(1, &whole), keyed(2, compacted)],
-                Superseded::default(),
-            );
+            let mut replicas = [keyed(1, &whole), keyed(2, compacted)];
+            let mut superseded = Superseded::default();
             let alike = step(&mut replicas, Some(&mut superseded)).map_err(|found| found.offset)?;
             superseded
                 .left()

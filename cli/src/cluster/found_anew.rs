@@ -267,7 +267,8 @@ fn shown(plan: &Plan) -> String {
             end,
         ]);
     }
-    let (broker, address) = (plan.broker, &plan.address);
+    let broker = plan.broker;
+    let address = &plan.address;
     if plan.founded {
         let begun = format!(
             "broker {broker} ({address}) is controller now. Next, start the brokers that lost their data, \

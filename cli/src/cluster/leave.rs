@@ -45,11 +45,11 @@ pub(super) async fn run(args: LeaveArgs) -> Result<(), Failure> {
         say(&advice.reason);
         return Ok(());
     }
-    let (linger, within) = (
-        Duration::from_secs(args.linger),
-        Duration::from_secs(args.within),
-    );
-    let (start, mut heard, mut reason) = (Instant::now(), Instant::now(), String::new());
+    let linger = Duration::from_secs(args.linger);
+    let within = Duration::from_secs(args.within);
+    let start = Instant::now();
+    let mut heard = Instant::now();
+    let mut reason = String::new();
     loop {
         let may_stop = match broker.ask(LeaveRequest::default()).await {
             Ok(advice) => {

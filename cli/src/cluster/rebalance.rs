@@ -61,10 +61,8 @@ pub(super) async fn run(args: RebalanceArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
-    let (admin, id) = (
-        args.connection.client(RETRY_DEADLINE).await?.admin(),
-        BrokerId(args.id),
-    );
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let id = BrokerId(args.id);
     let was_known = admin
         .brokers()
         .await?
@@ -98,7 +96,8 @@ async fn until_finished(admin: &Admin, mut plan: RebalancePlan) -> Result<Rebala
 }
 
 fn state(plan: &RebalancePlan) -> String {
-    let (left, in_flight) = (plan.moves_left, plan.moves_in_flight);
+    let left = plan.moves_left;
+    let in_flight = plan.moves_in_flight;
     let state = match (plan.running, left) {
         (true, _) => format!("a rebalance is running: {left} move(s) left, {in_flight} in flight"),
         (false, 0) => "no rebalance is running, and none is needed".to_owned(),
@@ -139,7 +138,8 @@ fn described(plan: &RebalancePlan) -> String {
     if !plan.moves.is_empty() {
         let mut moves = table(&["topic", "partition", "from", "to", "MiB"]);
         for planned in plan.moves.iter().take(MOVES_SHOWN_MAX) {
-            let (from, to) = (list(&planned.from), list(&planned.to));
+            let from = list(&planned.from);
+            let to = list(&planned.to);
             let size = (planned.bytes >> 20).to_string();
             moves.add_row([
                 planned.topic.clone(),

@@ -68,7 +68,8 @@ fn job(text: &str) -> Result<JobId, &'static str> {
 /// Prints one page of open jobs.
 pub(super) async fn list(args: JobsArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let (group, topic) = (args.group.as_str(), args.topic.as_str());
+    let group = args.group.as_str();
+    let topic = args.topic.as_str();
     let page = admin
         .jobs(group, topic, args.state, args.limit, args.after.as_deref())
         .await;

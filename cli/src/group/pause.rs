@@ -29,10 +29,8 @@ pub(crate) struct PauseArgs {
 
 /// Pauses or resumes a group in one topic.
 pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
-    let (admin, group) = (
-        args.connection.client(RETRY_DEADLINE).await?.admin(),
-        args.group.as_str(),
-    );
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let group = args.group.as_str();
     let (topic, is_new) = match &args.topic {
         Some(topic) => {
             let found = admin.group_status(group).await;

@@ -73,8 +73,10 @@ fn id(text: &str) -> Result<DeadLetterId, String> {
 
 pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let (mut query, mut letters) = (DeadLetterQuery::default(), Vec::new());
-    (query.include_redriven, query.after) = (args.include_redriven, args.after);
+    let mut query = DeadLetterQuery::default();
+    let mut letters = Vec::new();
+    query.include_redriven = args.include_redriven;
+    query.after = args.after;
     let mut left = args.limit;
     loop {
         query.limit = Some(left.min(POLL_RECORDS_MAX));
@@ -142,10 +144,8 @@ fn cell(text: &str) -> String {
 }
 
 pub(super) async fn run(args: RedriveArgs) -> Result<(), Failure> {
-    let (admin, group) = (
-        args.connection.client(RETRY_DEADLINE).await?.admin(),
-        args.group.as_str(),
-    );
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let group = args.group.as_str();
     let result = if args.ids.is_empty() {
         admin.redrive(group, &args.topic).await
     } else {

@@ -16,7 +16,8 @@ pub(super) async fn publish(
     (mut lines, recipe): (Lines, &Recipe),
     quiet: bool,
 ) -> Result<(), Failure> {
-    let (mut records, mut total_bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut total_bytes = 0;
     while let Some(Line {
         number: line,
         bytes,

@@ -94,13 +94,15 @@ impl Report {
     /// Records the first line that was not published. Later lines may still be acknowledged.
     pub(super) fn stopped_at(&self, line: u64) {
         let mut counts = self.counts.borrow_mut();
-        (counts.next_line, counts.behind) = (line, Some(0));
+        counts.next_line = line;
+        counts.behind = Some(0);
     }
 
     /// Adds a hint to a failure: how many records were published, and how to resume.
     pub(super) fn way_on(&self, failure: Failure) -> Failure {
         let counts = self.counts.borrow();
-        let (acked, line) = (counts.acked, counts.next_line);
+        let acked = counts.acked;
+        let line = counts.next_line;
         match counts.behind {
             _ if acked == 0 => failure,
             None | Some(0) => {

@@ -53,7 +53,8 @@ impl<'a> Fill<'a> {
         to: PartitionLog,
         bar: &'a ProgressBar,
     ) -> Self {
-        let (producer, batch) = (Uuid::new_v4(), BatchBuilder::new());
+        let producer = Uuid::new_v4();
+        let batch = BatchBuilder::new();
         Self {
             origin,
             topic: &topic.name,

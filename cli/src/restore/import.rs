@@ -53,7 +53,8 @@ impl From<Failure> for Interruption {
 impl Import<'_> {
     /// Imports the records that the partition is missing.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let (mut reached, mut attempts) = (0, 0);
+        let mut reached = 0;
+        let mut attempts = 0;
         loop {
             let state = self.committed().await?;
             self.check_existing(&state).await?;
@@ -113,7 +114,8 @@ impl Import<'_> {
         let end = state.log_end.min(self.log.end);
         let expected = self.last_saved_before(end).await?;
         let mut from = expected.as_ref().map_or(0, |(offset, _)| *offset);
-        let (wanted, mut found) = (from..end, Vec::new());
+        let wanted = from..end;
+        let mut found = Vec::new();
         while from < end && found.len() < 2 {
             let page = self
                 .backup
@@ -144,7 +146,8 @@ impl Import<'_> {
     }
 
     async fn last_saved_before(&self, end: Offset) -> Result<Option<(Offset, Content)>, Failure> {
-        let (mut file, mut last) = (self.origin.log(self.log, end)?, None);
+        let mut file = self.origin.log(self.log, end)?;
+        let mut last = None;
         while let Some(batch) = file
             .batch()
             .await?
@@ -174,7 +177,9 @@ impl Import<'_> {
             return Ok(());
         }
         let mut file = self.origin.log(self.log, from)?;
-        let (mut batches, mut bytes, mut next) = (Vec::new(), 0, from);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
+        let mut next = from;
         while let Some(batch) = file.batch().await? {
             let Some(batch) = self.within(batch, next..self.log.end)? else {
                 continue;
@@ -182,13 +187,16 @@ impl Import<'_> {
             // A large batch may fill a request by itself.
             if batch.is_large() && !batches.is_empty() {
                 self.send(from..next, &std::mem::take(&mut batches)).await?;
-                (from, bytes) = (next, 0);
+                from = next;
+                bytes = 0;
             }
-            (bytes, next) = (bytes + batch.bytes().len(), batch.end_offset());
+            bytes = bytes + batch.bytes().len();
+            next = batch.end_offset();
             batches.push(batch);
             if bytes >= REQUEST_BYTES || batches.len() == IMPORT_BATCHES_MAX {
                 self.send(from..next, &std::mem::take(&mut batches)).await?;
-                (from, bytes) = (next, 0);
+                from = next;
+                bytes = 0;
             }
         }
         if from < self.log.end {

@@ -63,7 +63,8 @@ pub(super) async fn import_progress(
         return Ok(());
     };
     // Read the whole file first, because a download would stall the imports in flight.
-    let (mut lines, mut all) = (origin.lines(file)?, Vec::new());
+    let mut lines = origin.lines(file)?;
+    let mut all = Vec::new();
     while let Some(progress) = lines.line::<Progress>().await? {
         all.push(progress);
     }
@@ -163,7 +164,8 @@ pub(super) async fn import_delayed(
         return Ok(());
     };
     let mut request = DelayedImport::new(&file.sha256, 0, Vec::new());
-    let (mut lines, mut bytes) = (origin.lines(file)?, 0);
+    let mut lines = origin.lines(file)?;
+    let mut bytes = 0;
     while let Some(next) = lines.line::<DelayedBatch>().await? {
         if let Some(last) = request.delayed.last() {
             let same = last.partition == next.partition;
@@ -174,10 +176,8 @@ pub(super) async fn import_delayed(
             {
                 backup.import_delayed(&topic.name, &request).await?;
                 let sent = request.sequence + u32::try_from(count).expect("bounded above");
-                (request, bytes) = (
-                    DelayedImport::new(&file.sha256, if same { sent } else { 0 }, Vec::new()),
-                    0,
-                );
+                request = DelayedImport::new(&file.sha256, if same { sent } else { 0 }, Vec::new());
+                bytes = 0;
             }
         }
         bytes += next.batch.len();
@@ -205,7 +205,8 @@ pub(super) async fn create_grants(
             }
             _ => error.into(),
         })?;
-    let (mut lines, mut restored) = (origin.lines(file)?, 0);
+    let mut lines = origin.lines(file)?;
+    let mut restored = 0;
     while let Some((name, grant)) = lines.line::<(String, GrantSpec)>().await? {
         match existing.get(&name) {
             Some(other) if *other != grant => {
@@ -243,7 +244,8 @@ pub(super) async fn create_tenants(
         .into_iter()
         .map(|it| (it.name, it.tenant))
         .collect();
-    let (mut lines, mut restored) = (origin.lines(file)?, 0);
+    let mut lines = origin.lines(file)?;
+    let mut restored = 0;
     while let Some((name, mut tenant)) = lines.line::<(String, Tenant)>().await? {
         if let Some(other) = existing.get(&name) {
             // Ignore the owner, which differs if an operator has recreated the tenant.

@@ -118,7 +118,8 @@ impl Printer {
                     .key
                     .as_ref()
                     .map_or("None".to_owned(), |key| format!("'{}'", escaped(key)));
-                let (time, headers) = (self.time(record.ts_ms), one_line(record.headers.get()));
+                let time = self.time(record.ts_ms);
+                let headers = one_line(record.headers.get());
                 write!(
                     out,
                     "[{time}] offset={} key={key} headers={headers} value={value}",

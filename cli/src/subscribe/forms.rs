@@ -40,7 +40,8 @@ struct Page {
 
 impl Forms {
     pub(super) fn new(client: &Client, topic: &str) -> Self {
-        let (backup, topic) = (Backup::new(client), topic.to_owned());
+        let backup = Backup::new(client);
+        let topic = topic.to_owned();
         Self {
             backup,
             topic,

@@ -86,7 +86,8 @@ impl<'a> Session<'a> {
     /// Prints and commits until enough records were printed, the end is reached, or the output is
     /// closed.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
-        let (mut unread, mut failures) = (pin!(unread()), 0);
+        let mut unread = pin!(unread());
+        let mut failures = 0;
         while self.left > 0 {
             if self.partitions.as_deref() != Some(self.consumer.partitions()) {
                 self.take_up().await?;
@@ -181,7 +182,8 @@ impl<'a> Session<'a> {
 
     /// Handles a new partition assignment and reports it to the user.
     async fn take_up(&mut self) -> Result<(), Failure> {
-        let (topic, partitions) = (&self.args.topic, self.consumer.partitions().to_vec());
+        let topic = &self.args.topic;
+        let partitions = self.consumer.partitions().to_vec();
         if partitions.is_empty() {
             self.info(&format!(
                 "waiting as a standby: other members of the group own all partitions of {topic}"

@@ -69,7 +69,8 @@ impl Sink {
     /// Writes the buffered records on another thread, so that a full pipe blocks neither signals
     /// nor commits.
     pub(super) fn flush(&mut self) -> JoinHandle<std::io::Result<()>> {
-        let (bytes, written) = (std::mem::take(&mut self.buffer), Arc::clone(&self.written));
+        let bytes = std::mem::take(&mut self.buffer);
+        let written = Arc::clone(&self.written);
         let step = if self.tracks_pipe {
             PIPE_WRITE_BYTES
         } else {

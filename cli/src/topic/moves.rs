@@ -87,7 +87,9 @@ pub(super) fn expect(
     let Some(other) = topic.partitions.iter().find(|partition| !asked(partition)) else {
         return Ok(());
     };
-    let (name, id, replicas) = (&topic.name, other.id, list(&other.replicas));
+    let name = &topic.name;
+    let id = other.id;
+    let replicas = list(&other.replicas);
     Err(Failure::local(format!(
         "partition {id} of topic {name} is on brokers {replicas}, not on {wanted}"
     ))

@@ -48,7 +48,8 @@ fn bound(text: &str) -> Result<PurgeRequest, String> {
 }
 
 pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
-    let (name, mut request) = (checked(&args.name)?, args.before.unwrap_or_default());
+    let name = checked(&args.name)?;
+    let mut request = args.before.unwrap_or_default();
     request.partition = args.partition;
     let records = match (request.before_offset, request.before_ms) {
         (Some(offset), _) => format!("the records before offset {offset}"),

@@ -212,8 +212,10 @@ impl Command {
             // Ignore errors, because the process may have just exited.
             let _ = group.map(|group| kill_process_group(group, signal));
         };
-        let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
-        let (mut cut, mut last_line) = (None, LastLine::default());
+        let stdin = child.stdin.take();
+        let stderr = child.stderr.take();
+        let mut cut = None;
+        let mut last_line = LastLine::default();
         let ended = {
             let fed = async {
                 // Ignore write errors, because a command need not read its input.
@@ -231,7 +233,8 @@ impl Command {
                 tokio::time::sleep(STOP_TIMEOUT).await;
                 signal(Signal::KILL);
             });
-            let (mut is_silent, mut is_killed) = (false, false);
+            let mut is_silent = false;
+            let mut is_killed = false;
             let ended = loop {
                 tokio::select! {
                     ended = child.wait() => break ended,

@@ -76,7 +76,8 @@ impl<'a> Shift<'a> {
         self.tell(&format!(
             "[info] working on topic={topic} group={group} workers={workers}"
         ));
-        let (interrupted, tasks) = (Cell::new(false), self.tasks());
+        let interrupted = Cell::new(false);
+        let tasks = self.tasks();
         let stop = async {
             tokio::select! {
                 _ = stop_signal() => {
@@ -95,11 +96,9 @@ impl<'a> Shift<'a> {
                 return Err(Failure::interrupted(text));
             }
         };
-        let (done, failed, failed_permanently) = (
-            self.done.get(),
-            self.failed.get(),
-            self.failed_permanently.get(),
-        );
+        let done = self.done.get();
+        let failed = self.failed.get();
+        let failed_permanently = self.failed_permanently.get();
         if ended.is_ok() || done + failed + failed_permanently > 0 {
             self.tell(&format!(
                 "[info] {tasks}: {done} done, {failed} failed, {failed_permanently} failed permanently"
@@ -195,8 +194,9 @@ impl<'a> Shift<'a> {
                 format!("{reason}: {excerpt}")
             }
         };
-        let (partition, offset, attempt) =
-            (taken.record.partition, taken.record.offset, taken.attempt);
+        let partition = taken.record.partition;
+        let offset = taken.record.offset;
+        let attempt = taken.attempt;
         let told = |what: &str, reason: &str| {
             self.tell(&format!(
                 "[WARN] partition {partition} offset {offset} attempt {attempt}: {what}: {reason}"

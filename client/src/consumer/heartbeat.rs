@@ -55,7 +55,8 @@ impl Heartbeat {
         }
         self.every = every;
         self.task = JoinSet::new();
-        let (transport, work) = (transport.clone(), Arc::clone(&self.work));
+        let transport = transport.clone();
+        let work = Arc::clone(&self.work);
         self.task.spawn(async move {
             let mut ticks = interval_at(Instant::now() + every, every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

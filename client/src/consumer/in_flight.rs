@@ -50,7 +50,8 @@ impl InFlight {
         from: Offset,
     ) {
         self.polled.push(partition);
-        let (transport, asked_at) = (transport.clone(), Instant::now());
+        let transport = transport.clone();
+        let asked_at = Instant::now();
         self.tasks.spawn(async move {
             let result = transport.send(request).await;
             Done::Polled {
@@ -72,7 +73,8 @@ impl InFlight {
         if std::mem::replace(&mut self.polls_subscription, true) {
             return;
         }
-        let (transport, due) = (transport.clone(), Instant::now() + after);
+        let transport = transport.clone();
+        let due = Instant::now() + after;
         self.tasks.spawn(async move {
             tokio::time::sleep_until(due).await;
             Done::SubscriptionPolled(transport.json(request).await)

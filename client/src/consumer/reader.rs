@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn a_member_without_a_name_is_given_one_that_no_other_has() {
         let reader = || Reader::of(&ConsumerConfig::worker("t", "g")).unwrap();
-        let (one, other) = (reader(), reader());
+        let one = reader();
+        let other = reader();
         let name = one.consumer.clone().unwrap();
         assert!(
             name.as_str().contains(&format!("-{}-", std::process::id())),

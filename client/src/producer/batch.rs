@@ -207,7 +207,9 @@ impl Collector {
         // A record must not overtake the records that are already waiting.
         let known = lanes.partitions().filter(|_| self.unplaced.is_empty());
         if known.is_none_or(|known| known.is_old) && self.lookup.is_empty() {
-            let (producer, lanes, begun) = (self.producer.clone(), Arc::clone(lanes), item.arrived);
+            let producer = self.producer.clone();
+            let lanes = Arc::clone(lanes);
+            let begun = item.arrived;
             self.lookup
                 .spawn(async move { producer.learn(&lanes, begun).await });
         }
@@ -291,7 +293,8 @@ impl Collector {
         }
         let config = self.producer.config();
         let now = Instant::now();
-        let (mut ready, mut next_due) = (Vec::new(), None);
+        let mut ready = Vec::new();
+        let mut next_due = None;
         for (id, lane) in &self.lanes {
             let Some(oldest) = lane.waiting.front().filter(|_| lane.busy_since.is_none()) else {
                 continue;

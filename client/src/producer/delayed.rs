@@ -43,7 +43,8 @@ impl Producer {
         records: &[NewRecord],
         due: Due,
     ) -> Result<Scheduled, PublishError> {
-        let (producer, begun) = (self.with_due(due), Instant::now());
+        let producer = self.with_due(due);
+        let begun = Instant::now();
         for record in records {
             producer.check(record, begun).await?;
         }

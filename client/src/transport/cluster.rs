@@ -264,7 +264,8 @@ mod tests {
 
     #[test]
     fn a_learned_address_is_verified_first_and_again_after_a_failure() {
-        let (mut cluster, now) = (cluster(), Instant::now());
+        let mut cluster = cluster();
+        let now = Instant::now();
         assert_eq!(
             [cluster.trust("given", now), cluster.trust("learned", now)],
             [Trust::Given, Trust::Unknown]
@@ -282,7 +283,8 @@ mod tests {
 
     #[test]
     fn an_older_broker_is_verified_again_after_it_was_idle() {
-        let (mut cluster, now) = (cluster(), Instant::now());
+        let mut cluster = cluster();
+        let now = Instant::now();
         cluster.adopt(ONE);
         cluster.verified("learned", ONE, false, now);
         cluster.responded_without_id("learned", now + VERIFIED_FOR);
@@ -298,7 +300,8 @@ mod tests {
 
     #[test]
     fn a_replaced_cluster_takes_its_learned_addresses_with_it() {
-        let (mut cluster, now) = (cluster(), Instant::now());
+        let mut cluster = cluster();
+        let now = Instant::now();
         cluster.adopt(ONE);
         cluster.discovered(Vec::new(), true, now);
         assert_eq!(cluster.adopt(TWO), Some(ONE));

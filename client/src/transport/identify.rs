@@ -65,7 +65,8 @@ impl Transport {
     /// # Errors
     /// See [`InvalidBroker`].
     pub fn only_advertised(&self, url: &str) -> Result<Self, InvalidBroker> {
-        let (only, url) = (self.only(url)?, base_url(url)?);
+        let only = self.only(url)?;
+        let url = base_url(url)?;
         Ok(
             match self.with_cluster(|cluster| cluster.at_advertised(&url)) {
                 Some(cluster) => Self {
@@ -243,17 +244,16 @@ impl Transport {
         path: &str,
         within: Duration,
     ) -> Result<(Identity, Bytes), String> {
-        let (request, request_id) = (Request::get(path), self.ids.next());
+        let request = Request::get(path);
+        let request_id = self.ids.next();
         let sent = self
             .connections
             .send(&self.config, broker, &request, &request_id, None, within)
             .await;
         let response = sent.map_err(|error| lost(broker, &error).what)?;
-        let (status, headers, id) = (
-            response.status(),
-            response.headers().clone(),
-            id_of(&response),
-        );
+        let status = response.status();
+        let headers = response.headers().clone();
+        let id = id_of(&response);
         let body = read_body(response)
             .await
             .map_err(|error| lost(broker, &error).what)?

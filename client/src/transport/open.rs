@@ -37,7 +37,8 @@ impl Transport {
         let mut backoff =
             Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
         let request_id = self.ids.next();
-        let (mut tries, mut round) = (0_u32, 0_usize);
+        let mut tries = 0_u32;
+        let mut round = 0_usize;
         let mut last = String::new();
         loop {
             let broker = self.with_book(|book| book.pick(Instant::now()).to_owned());
@@ -50,7 +51,8 @@ impl Transport {
                     return Ok((broker, response));
                 }
                 Ok(Ok(response)) => {
-                    let (status, headers) = (response.status(), response.headers().clone());
+                    let status = response.status();
+                    let headers = response.headers().clone();
                     let body = read_body(response).await.ok().flatten().unwrap_or_default();
                     self.rejected(&broker, status, problem_of(status, &headers, &body))
                 }

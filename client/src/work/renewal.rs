@@ -28,11 +28,9 @@ impl Renewal {
             .acknowledgement(&verdicts)
             .patience(patience)
             .deadline(patience);
-        let (transport, topic, receipt) = (
-            worker.transport.clone(),
-            worker.config.topic.clone(),
-            receipt.to_owned(),
-        );
+        let transport = worker.transport.clone();
+        let topic = worker.config.topic.clone();
+        let receipt = receipt.to_owned();
         let begun = Instant::now();
         let until = begun.checked_add(worker.config.work_max);
         let mut task = JoinSet::new();

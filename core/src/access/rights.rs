@@ -454,10 +454,8 @@ mod tests {
 
     #[test]
     fn monitor_describes_what_its_grant_names_and_allows_nothing_else() {
-        let (all, some) = (
-            rights(&user("corp", "x", &["sre-eu"]), 0),
-            rights(&user("corp", "bob", &[]), 0),
-        );
+        let all = rights(&user("corp", "x", &["sre-eu"]), 0);
+        let some = rights(&user("corp", "bob", &[]), 0);
         assert!(
             all.monitors(AllTopics)
                 && all.monitors(Group("g"))

@@ -151,14 +151,17 @@ impl Uploaded {
 
 /// Returns the indices of small chunks that are to be uploaded again as one.
 fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
-    let (mut merged, mut first) = (BTreeSet::new(), 0);
+    let mut merged = BTreeSet::new();
+    let mut first = 0;
     while first < chunks.len() {
-        let (mut end, mut bytes) = (first + 1, chunks[first].bytes);
+        let mut end = first + 1;
+        let mut bytes = chunks[first].bytes;
         while let Some(next) = chunks
             .get(end)
             .filter(|next| bytes + next.bytes <= CHUNK_BYTES as u64)
         {
-            (end, bytes) = (end + 1, bytes + next.bytes);
+            end = end + 1;
+            bytes = bytes + next.bytes;
         }
         // Upload a chunk again only if the merge at least doubles its size. That bounds how often a
         // record is uploaded.
@@ -274,14 +277,13 @@ mod tests {
             {
                 done.clear();
             }
-            let (from, mut cutter) = (
-                done.last().map_or(0, |last| last.extent.end),
-                Cutter::new(&known.chunks),
-            );
+            let from = done.last().map_or(0, |last| last.extent.end);
+            let mut cutter = Cutter::new(&known.chunks);
             let unsaved = self.live().filter(|batch| batch.base_offset() >= from);
             let mut cuts: Vec<_> = unsaved.filter_map(|batch| cutter.push(batch, 1)).collect();
             cuts.extend(cutter.cut());
-            let (finishes, mut bytes) = (cuts.len() <= chunks_max, 0);
+            let finishes = cuts.len() <= chunks_max;
+            let mut bytes = 0;
             for (content, extent) in cuts.into_iter().take(chunks_max) {
                 let same = known
                     .chunks
@@ -289,7 +291,8 @@ mod tests {
                     .find(|chunk| self.objects[&chunk.object] == content)
                     .cloned();
                 done.push(same.unwrap_or_else(|| {
-                    (self.names, bytes) = (self.names + 1, bytes + content.len());
+                    self.names = self.names + 1;
+                    bytes = bytes + content.len();
                     let chunk = Chunk::new(
                         self.names.to_string(),
                         content.len() as u64,
@@ -311,7 +314,8 @@ mod tests {
                 .chunks
                 .iter()
                 .flat_map(|chunk| self.objects[&chunk.object].clone());
-            let (mut bytes, mut batches) = (parts.collect::<bytes::Bytes>(), Vec::new());
+            let mut bytes = parts.collect::<bytes::Bytes>();
+            let mut batches = Vec::new();
             while !bytes.is_empty() {
                 let batch = Batch::decode(bytes.clone()).unwrap();
                 bytes = bytes.split_off(batch.bytes().len());
@@ -337,7 +341,8 @@ mod tests {
                         // An unclean election. The new leader has fewer records, and may have
                         // deleted fewer.
                         world.log.retain(|batch| batch.base_offset() < offset);
-                        (world.start, world.end) = (world.start.min(offset) / 2, offset);
+                        world.start = world.start.min(offset) / 2;
+                        world.end = offset;
                         world.epoch += 1;
                     }
                     2 if compacted => world.log.retain(|batch| batch.base_offset() != offset),
@@ -370,7 +375,8 @@ mod tests {
 
     #[test]
     fn many_small_backups_leave_few_chunks_and_upload_little_again() {
-        let (mut world, mut uploaded) = (World::default(), 0);
+        let mut world = World::default();
+        let mut uploaded = 0;
         for _ in 0..1_000 {
             world.append(10);
             uploaded += world.back_up(usize::MAX);

@@ -82,8 +82,9 @@ fn pages_of_progress_list_everything_once_while_readers_disappear() {
             .collect();
         progress
     };
-    let (mut all, mut from, mut pages): (Vec<_>, _, _) =
-        ((0..5).map(large).collect(), cursor(7, 0), 0);
+    let mut all: Vec<_> = (0..5).map(large).collect();
+    let mut from = cursor(7, 0);
+    let mut pages = 0;
     loop {
         let page = ProgressPage::of(all.clone(), from);
         assert_eq!(ProgressPage::of(all.clone(), cursor(7, 0)), page);

@@ -44,7 +44,8 @@ fn records(producer: u64, keys: &[u8]) -> Batch {
 
 impl Log {
     fn of(steps: &[Step]) -> Self {
-        let (mut log, mut open) = (Self::default(), BTreeMap::<u64, Vec<Batch>>::new());
+        let mut log = Self::default();
+        let mut open = BTreeMap::<u64, Vec<Batch>>::new();
         let endings = [1, 2].map(|producer| (producer, vec![], producer == 1));
         for (number, (id, keys, commits)) in (0..).zip(steps.iter().chain(&endings)) {
             let end = log.end();
@@ -54,10 +55,8 @@ impl Log {
                 open.entry(*id).or_default().push(batch.clone());
                 log.batches.push(batch);
             } else if *id > 0 {
-                let (producer, number) = (
-                    ProducerEpoch { id: *id, epoch: 0 },
-                    Some(TransactionNumber(number)),
-                );
+                let producer = ProducerEpoch { id: *id, epoch: 0 };
+                let number = Some(TransactionNumber(number));
                 let marker = Marker {
                     producer,
                     commits: *commits,
@@ -94,7 +93,8 @@ impl Log {
         let mut newest = Newest::default();
         old.iter()
             .for_each(|batch| newest.learn(batch, self.is_aborted(batch)).unwrap());
-        let (mut compaction, mut left) = (Compaction::new(newest, settled), Vec::new());
+        let mut compaction = Compaction::new(newest, settled);
+        let mut left = Vec::new();
         for batch in old {
             match compaction
                 .next(
@@ -190,7 +190,8 @@ proptest! {
             kept.retain(|offset, key| !whole.committed.range(offset + 1..).any(|(at, other)| *at < to && other == key));
             kept
         };
-        let (mut log, remembered) = (whole.clone(), |offset: Offset| remembered >> (offset % 64) & 1 == 1);
+        let mut log = whole.clone();
+        let remembered = |offset: Offset| remembered >> (offset % 64) & 1 == 1;
         let (early, late): (Vec<_>, Vec<_>) = whole.markers().into_iter().partition(|offset| *offset < once);
 
         prop_assert_eq!(log.compact(once, 0, remembered), early.len() as u64, "markers make another round due");

@@ -39,8 +39,8 @@ impl Control {
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
             Role::Claiming(claim) => {
-                (claim.resend, claim.until) =
-                    (now + self.timing.claim / 2, now + self.timing.claim);
+                claim.resend = now + self.timing.claim / 2;
+                claim.until = now + self.timing.claim;
             }
             Role::Probing(_) | Role::Yielding { .. } | Role::Leading(_) => {}
         }

@@ -105,10 +105,8 @@ fn to_preferred(
     partition: TopicPartition,
     stable: &BTreeSet<BrokerId>,
 ) -> Option<Op> {
-    let (entry, topic) = (
-        image.partition(partition)?,
-        image.topics.get(&partition.topic)?,
-    );
+    let entry = image.partition(partition)?;
+    let topic = image.topics.get(&partition.topic)?;
     let preferred = entry.preferred()?;
     let fit =
         stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);

@@ -94,7 +94,8 @@ impl Control {
         let voters = answers
             .iter()
             .filter(|(id, answer)| self.votes_in(image, **id, answer.storage_id));
-        let (mut heard, mut quiet) = (1, 1);
+        let mut heard = 1;
+        let mut quiet = 1;
         for (_, answer) in voters {
             heard += 1;
             quiet += usize::from(!answer.hears);
@@ -191,11 +192,14 @@ impl Control {
             (None, None) => Vec::new(),
         };
         let genesis = claim.founders.as_ref().and(self.genesis.clone());
-        let (handover, granted) = (claim.handover, claim.grants.clone());
+        let handover = claim.handover;
+        let granted = claim.grants.clone();
         for (voter, expect_storage, expect_start) in expected {
             if !granted.contains_key(&voter) {
-                let (epoch, accepted) = (self.hard.epoch, self.accepted_at());
-                let (genesis, start) = (genesis.clone(), self.start());
+                let epoch = self.hard.epoch;
+                let accepted = self.accepted_at();
+                let genesis = genesis.clone();
+                let start = self.start();
                 let claim = Message::Claim {
                     epoch,
                     accepted,

@@ -21,7 +21,8 @@ impl CatchUp {
     /// for them.
     pub fn waits(&mut self, now: Mono, log_ends: BTreeMap<TopicPartition, Offset>) -> bool {
         if log_ends != self.log_ends {
-            (self.log_ends, self.progressed_at) = (log_ends, now);
+            self.log_ends = log_ends;
+            self.progressed_at = now;
         }
         !self.log_ends.is_empty() && now < self.progressed_at + STALL_MS_MAX
     }

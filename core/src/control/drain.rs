@@ -236,7 +236,9 @@ fn move_one(
         next.isr.retain(|id| wanted.contains(id));
         next.isr
             .extend(placed.iter().filter(|id| !entry.isr.contains(id)));
-        (next.replicas, next.adding, next.removing) = (wanted, Vec::new(), Vec::new());
+        next.replicas = wanted;
+        next.adding = Vec::new();
+        next.removing = Vec::new();
         if next.leader.is_some_and(|id| leaving.contains(&id)) {
             let first = next.replicas.first().copied();
             lead(&mut next, first);

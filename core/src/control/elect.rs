@@ -30,7 +30,8 @@ pub(super) fn elect(
             entry.partitions.len()
         )));
     }
-    let (mut ops, mut led_by_other) = (Vec::new(), None);
+    let mut ops = Vec::new();
+    let mut led_by_other = None;
     for (index, entry) in (0..).zip(&entry.partitions) {
         if partition.is_some_and(|partition| partition != index) {
             continue;

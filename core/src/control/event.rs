@@ -300,10 +300,8 @@ fn partition_events(
                 .filter(|id| !others.contains(id))
                 .collect()
         };
-        let (joined, left) = (
-            without(&now.isr, &before.isr),
-            without(&before.isr, &now.isr),
-        );
+        let joined = without(&now.isr, &before.isr);
+        let left = without(&before.isr, &now.isr);
         let cause = isr_cause((old, new), before, now, left.last().copied());
         let isr = now.isr.clone();
         events.push(Event::IsrChanged {

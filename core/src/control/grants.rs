@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_grant_that_older_brokers_cannot_read_waits_for_its_level() {
-        let (users, topics) = (vec!["corp:alice".to_owned()], vec!["a".to_owned()]);
+        let users = vec!["corp:alice".to_owned()];
+        let topics = vec!["a".to_owned()];
         let mut grant = GrantSpec::default();
         grant.users = users;
         grant.topics = topics;

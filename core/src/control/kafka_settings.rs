@@ -141,7 +141,8 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
             .ok()
             .map(|limit| limit.max(1))
     };
-    let (deletes, factor) = (has_policy(&values, "delete"), config.replication_factor);
+    let deletes = has_policy(&values, "delete");
+    let factor = config.replication_factor;
     let min_isr = limit(MIN_ISR).and_then(|min_isr| u32::try_from(min_isr).ok());
     let mut next = TopicConfig {
         compact: has_policy(&values, "compact"),
@@ -220,7 +221,8 @@ fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>
         Edit::Set(value) => value.clone(),
         Edit::Append(added) => items(&format!("{},{added}", list()?)).join(","),
         Edit::Subtract(removed) => {
-            let (mut left, removed) = (items(list()?), BTreeSet::from_iter(items(removed)));
+            let mut left = items(list()?);
+            let removed = BTreeSet::from_iter(items(removed));
             left.retain(|item| !removed.contains(item));
             left.join(",")
         }
@@ -232,10 +234,8 @@ fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>
 }
 
 fn check_supported(values: &Values) -> Result<(), String> {
-    let (min, max) = (
-        number(values, "min.compaction.lag.ms"),
-        number(values, "max.compaction.lag.ms"),
-    );
+    let min = number(values, "min.compaction.lag.ms");
+    let max = number(values, "max.compaction.lag.ms");
     if min.zip(max).is_some_and(|(min, max)| min > max) {
         return Err("min.compaction.lag.ms must not exceed max.compaction.lag.ms".to_owned());
     }
@@ -262,7 +262,8 @@ fn check_supported(values: &Values) -> Result<(), String> {
 /// request. `asked` is the configuration according to the request's fields, and `edited` is the
 /// configuration after its Kafka settings were applied.
 pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
-    let (found, wanted) = (of_fields(edited), of_fields(asked));
+    let found = of_fields(edited);
+    let wanted = of_fields(asked);
     // A `min.insync.replicas` above the replication factor is capped in the `min_isr` field, so
     // that difference is not a contradiction.
     let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
@@ -328,10 +329,8 @@ pub fn allowed_timestamps(
 
 /// Returns when records and tombstones may be removed by compaction.
 pub fn compaction_timing(config: &TopicConfig) -> Timing {
-    let (get, default) = (
-        |name| number(&config.kafka_settings, name),
-        Timing::default(),
-    );
+    let get = |name| number(&config.kafka_settings, name);
+    let default = Timing::default();
     Timing {
         tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
         lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),

@@ -136,7 +136,8 @@ impl Leaving<'_> {
     /// Returns the reason to wait if the voters would lose their majority and other voters could
     /// return.
     fn majority_missing(&self, image: &Image) -> Option<String> {
-        let (staying, voters) = (self.voters_staying(image), image.voters.len());
+        let staying = self.voters_staying(image);
+        let voters = image.voters.len();
         // A broker is briefly not a voter while its vote moves to its new volume.
         let expected: BTreeSet<_> = image
             .voters

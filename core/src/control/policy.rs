@@ -499,7 +499,8 @@ mod tests {
             &image,
             &[alter_isr(&image, &wish(&image, &[1, 2]), Rules::default()).unwrap()],
         );
-        let (same, join) = (wish(&image, &[1, 2]), wish(&image, &[1, 2, 3]));
+        let same = wish(&image, &[1, 2]);
+        let join = wish(&image, &[1, 2, 3]);
         let fenced = done(&image, &fence(&image, &ids(&[2]), Rules::default()));
         for (request, isr) in [(same, [b(1), b(2)]), (join, [b(1), b(3)])] {
             let after = done(
@@ -674,7 +675,8 @@ mod tests {
         leader: Option<BrokerId>,
     ) -> Result<Change, Refusal> {
         let name = TopicName::try_from("new").unwrap();
-        let (id, config) = (TopicId(Uuid::from_u128(9)), fixture::config(factor, 1));
+        let id = TopicId(Uuid::from_u128(9));
+        let config = fixture::config(factor, 1);
         let take_ownership = false;
         command(
             image,

@@ -122,7 +122,8 @@ fn members(image: &Image) -> Members {
 }
 
 fn start(image: &Image) -> Vec<Op> {
-    let (state, automatic) = (RebalanceState::Running, image.balancing.automatic);
+    let state = RebalanceState::Running;
+    let automatic = image.balancing.automatic;
     without_plan(
         image,
         Balancing {

@@ -176,7 +176,8 @@ impl Control {
                 ops: proposal.ops.clone(),
             }
         };
-        let (at, hash) = (proposal.image.at, proposal.image.hash);
+        let at = proposal.image.at;
+        let hash = proposal.image.hash;
         let expect_start = proposal.image.start_of(Voter {
             id: to,
             storage_id: expect_storage,
@@ -347,7 +348,8 @@ impl Control {
         });
         let epoch = leading.epoch;
         if lacking.is_empty() {
-            let (at, hash) = (newest.at, newest.hash);
+            let at = newest.at;
+            let hash = newest.hash;
             self.send(
                 to,
                 Message::Committed {
@@ -460,7 +462,8 @@ impl Control {
         place: ImageId,
         body: ImageBody,
     ) {
-        let (at, from) = (place.0, proposer.id);
+        let at = place.0;
+        let from = proposer.id;
         if epoch < self.hard.epoch && !self.config.rules.without(Weakening::NoEpochFence) {
             return self.send(
                 from,

@@ -96,7 +96,8 @@ impl Control {
     }
 
     fn send_heartbeat(&mut self, now: Mono, to: BrokerId) {
-        let (epoch, committed) = (self.hard.epoch, self.hard.committed);
+        let epoch = self.hard.epoch;
+        let committed = self.hard.committed;
         self.send(
             to,
             Message::Heartbeat {

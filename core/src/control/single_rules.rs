@@ -277,7 +277,8 @@ fn a_promise_is_not_kept_for_another_volume_of_the_same_broker() {
 #[test]
 fn a_promise_to_a_former_volume_does_not_count_for_the_new_one() {
     let (mut machine, now) = candidate();
-    let (epoch, at) = (machine.hard().epoch, fixture::image(3).at);
+    let epoch = machine.hard().epoch;
+    let at = fixture::image(3).at;
     let promise = |to_storage| {
         let storage_id = fixture::storage(1);
         Message::Grant {
@@ -553,7 +554,8 @@ fn an_empty_voter_grants_genesis_only_for_its_own_list_and_while_it_is_empty() {
 fn a_process_halts_once_a_newer_one_was_registered_under_its_id() {
     let mut machine = voter();
     let committed = |epoch: u64, image: Image| {
-        let (at, hash) = (image.at, image.hash);
+        let at = image.at;
+        let hash = image.hash;
         Message::Committed {
             epoch: e(epoch),
             at,
@@ -593,7 +595,8 @@ fn an_image_of_another_cluster_is_never_taken() {
         epoch: e(9),
         version: 9,
     };
-    let (at, hash) = (foreign.at, foreign.hash);
+    let at = foreign.at;
+    let hash = foreign.hash;
     let body = ImageBody::Full(Arc::new(foreign));
     tell(
         &mut machine,

@@ -400,7 +400,8 @@ mod tests {
                 let result = sized(&image, &name, present + added);
                 prop_assert_eq!(matches!(result, Err(Refusal::QuotaExceeded { .. })), used + counted > quota);
                 if let Ok(next) = result {
-                    (image, used) = (next, used + counted);
+                    image = next;
+                    used = used + counted;
                 }
                 prop_assert_eq!(image.tenant_partitions(&image.tenants["a"]), used);
             }

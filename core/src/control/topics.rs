@@ -532,10 +532,8 @@ mod tests {
     #[test]
     fn a_topic_of_one_owner_is_not_created_or_altered_for_another() {
         let image = of_one();
-        let (one, two) = (
-            || Some(json!({"uid": "one"})),
-            || Some(json!({"uid": "two"})),
-        );
+        let one = || Some(json!({"uid": "one"}));
+        let two = || Some(json!({"uid": "two"}));
         for (owner, other) in [
             (one(), false),
             (None, false),
@@ -668,13 +666,15 @@ mod tests {
             let mut image = fixture::image(3);
             for id in gone {
                 let entry = image.brokers.get_mut(&BrokerId(*id)).unwrap();
-                (entry.state, entry.draining) = (BrokerState::Fenced, draining);
+                entry.state = BrokerState::Fenced;
+                entry.draining = draining;
             }
             image
         };
         let wish = |factor, fewest| {
             let id = TopicId(Uuid::from_u128(1));
-            let (name, config) = (name(), fixture::config(factor, fewest));
+            let name = name();
+            let config = fixture::config(factor, fewest);
             Command::CreateTopic {
                 name,
                 id,

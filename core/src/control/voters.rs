@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn the_level_rises_once_every_broker_that_matters_reads_the_next() {
-        let (mut image, all) = (fixture::image(3), ids(&[1, 2, 3]));
+        let mut image = fixture::image(3);
+        let all = ids(&[1, 2, 3]);
         image.brokers.values_mut().for_each(|entry| entry.boot = 2);
         assert_eq!(raise_level(&image, &all, &all, (2, 2)), None);
         for entry in image.brokers.values_mut() {

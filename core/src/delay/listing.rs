@@ -160,7 +160,9 @@ pub fn plan(summaries: &[Summary], from: Cursor, limit: u32, bytes_max: usize) -
         );
     }
     all.sort_unstable_by_key(|(cursor, _)| *cursor);
-    let (mut parts, mut left, mut bytes) = (Vec::new(), limit, 0);
+    let mut parts = Vec::new();
+    let mut left = limit;
+    let mut bytes = 0;
     for (at, listed) in all {
         let first = if at == (Cursor { index: 0, ..from }) {
             from.index.min(listed.records)

@@ -169,7 +169,9 @@ impl Pending {
     /// Like [`Pending::offsets`], but returns only as many as fit in one delivery. The first
     /// publish is always included.
     pub(super) fn group(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
-        let (mut offsets, mut bytes, mut records) = (Vec::new(), 0, 0);
+        let mut offsets = Vec::new();
+        let mut bytes = 0;
+        let mut records = 0;
         let found = places.iter().filter_map(|(_, origin)| self.find(*origin));
         for (offset, held) in found.take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);

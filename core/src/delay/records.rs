@@ -388,10 +388,8 @@ mod tests {
             builder.build(0, Default::default(), 0).unwrap()
         };
         let beside = records(0).bytes().len();
-        let (most, more) = (
-            DELAY_LARGE_BATCH_BYTES_MAX - beside,
-            DELAY_LARGE_BATCH_BYTES_MAX - beside + 1,
-        );
+        let most = DELAY_LARGE_BATCH_BYTES_MAX - beside;
+        let more = DELAY_LARGE_BATCH_BYTES_MAX - beside + 1;
         let ordinary = wait(&largest(), &records(DELAY_BATCH_BYTES_MAX - beside)).unwrap();
         assert!(ordinary.bytes().len() <= BATCH_BYTES_MAX);
         let batch = wait(&largest(), &records(most)).unwrap();

@@ -40,7 +40,8 @@ fn a_new_leader_lets_records_wait_for_the_rest_of_their_time_and_never_longer_th
         let mut world = World::new();
         world.publish(0, 1, After(1_000));
         world.run(|_| true);
-        (world.now, world.wall_off) = (400, wall_off);
+        world.now = 400;
+        world.wall_off = wall_off;
         world.restart();
         world.finish();
         assert_eq!(
@@ -57,7 +58,8 @@ fn records_that_became_due_without_a_leader_are_published_in_order_of_their_due_
     for (number, delay_ms) in [(3, 30_000), (1, 1_000), (2, 2_000)] {
         world.publish(0, number, After(delay_ms));
     }
-    (world.now, world.wall_off) = (10, 60_000);
+    world.now = 10;
+    world.wall_off = 60_000;
     world.restart();
     world.finish();
     assert_eq!(world.published, [1, 2, 3].map(|number| (0, number, 10)));
@@ -69,7 +71,8 @@ fn records_for_one_time_keep_their_order_despite_clock_noise_moves_and_failover(
         let mut world = World::new();
         let due_ms = world.wall() + 5_000;
         for (number, noise) in (0..).zip([0, 3, -2, 1, 0, 2]) {
-            (world.now, world.wall_off) = (world.now + 10, noise);
+            world.now = world.now + 10;
+            world.wall_off = noise;
             world.publish(
                 0,
                 number,
@@ -300,7 +303,8 @@ fn pages_of_any_size_list_each_record_once_in_order_while_records_are_moved() {
         let mut sources = [World::new(), World::new(), World::new()];
         let mut expected = Vec::new();
         for publish in 0..12_u32 {
-            let (source, delay_ms) = (publish as usize % 3, u64::from(9 - publish % 2));
+            let source = publish as usize % 3;
+            let delay_ms = u64::from(9 - publish % 2);
             let numbers = 3 * publish..3 * publish + 3;
             sources[source].store(
                 &waiting(target(0), None, delay_ms),
@@ -310,7 +314,8 @@ fn pages_of_any_size_list_each_record_once_in_order_while_records_are_moved() {
             expected.extend(numbers.map(|number| (delay_ms, source, number)));
         }
         expected.sort_unstable();
-        let (mut next, mut listed) = (Some(Cursor::START), Vec::new());
+        let mut next = Some(Cursor::START);
+        let mut listed = Vec::new();
         while let Some(from) = next {
             let summary = |(source, world): (u32, &World)| match from.query(source, limit) {
                 DelayedQuery::List { from, limit } => {
@@ -320,7 +325,8 @@ fn pages_of_any_size_list_each_record_once_in_order_while_records_are_moved() {
             };
             let summaries: Vec<_> = (0..).zip(&sources).map(summary).collect();
             assert_eq!(summaries.iter().map(|it| it.count).sum::<u64>(), 36);
-            let (page, before) = (plan(&summaries, from, limit, bytes_max), listed.len());
+            let page = plan(&summaries, from, limit, bytes_max);
+            let before = listed.len();
             for (at, range) in page.parts {
                 let world = &sources[at.source as usize];
                 let waiting = world.read(world.later.pending().offset_of(TOPIC, at.origin));

@@ -51,7 +51,8 @@ fn shares<'a>(
         return vec![];
     }
     let total = usize::try_from(partitions).expect("partitions are few");
-    let (least, mut odd) = (total / members.len(), total % members.len());
+    let least = total / members.len();
+    let mut odd = total % members.len();
     let mut shares: Vec<_> = members.iter().map(|member| (*member, least)).collect();
     // Round up first for the members that would otherwise lose a partition.
     for rich in [true, false] {
@@ -80,7 +81,8 @@ mod tests {
 
     /// Returns the minimum number of partitions that any even assignment takes from their owners.
     fn fewest_moves(partitions: usize, held: &[usize]) -> usize {
-        let (least, odd) = (partitions / held.len(), partitions % held.len());
+        let least = partitions / held.len();
+        let odd = partitions % held.len();
         let above = held.iter().filter(|count| **count > least).count();
         let kept: usize = held.iter().map(|count| (*count).min(least)).sum();
         held.iter().sum::<usize>() - kept - above.min(odd)
@@ -91,7 +93,8 @@ mod tests {
         fn every_partition_has_one_member_and_shares_differ_by_one_at_most(
             members in 1_usize..12, holders in prop::collection::vec(prop::option::of(0_usize..15), 0..40),
         ) {
-            let (all, count) = (names(15), u32::try_from(holders.len()).unwrap());
+            let all = names(15);
+            let count = u32::try_from(holders.len()).unwrap();
             let present: Vec<&ConsumerId> = all.iter().take(members).collect();
             let holder = |no: u32| holders[no as usize].map(|member| &all[member]);
             let assigned = assign(count, &present, holder);
@@ -105,7 +108,8 @@ mod tests {
         fn no_even_assignment_moves_fewer_partitions(
             members in 1_usize..12, holders in prop::collection::vec(prop::option::of(0_usize..15), 0..40),
         ) {
-            let (all, count) = (names(15), u32::try_from(holders.len()).unwrap());
+            let all = names(15);
+            let count = u32::try_from(holders.len()).unwrap();
             let present: Vec<&ConsumerId> = all.iter().take(members).collect();
             let assigned = assign(count, &present, |no| holders[no as usize].map(|member| &all[member]));
             let held: Vec<usize> =

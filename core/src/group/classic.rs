@@ -239,7 +239,8 @@ impl Members {
             .shares
             .iter()
             .map(|it| (it.subscribed.name.clone(), it.partitions.clone()));
-        let (protocol, missing) = (member.protocol.clone(), member.options.missing.clone());
+        let protocol = member.protocol.clone();
+        let missing = member.options.missing.clone();
         Ok(Assignment {
             protocol,
             topics: topics.collect(),
@@ -464,7 +465,8 @@ impl Members {
                     .max()
                     .unwrap_or_default();
                 let remembered_ms = session_ms.clamp(REMEMBERED_MS_MIN, GROUP_SESSION_MS_MAX);
-                let (joined_by, rejoin_by) = (ticket, None);
+                let joined_by = ticket;
+                let rejoin_by = None;
                 let known = Member {
                     joined_by,
                     epoch,
@@ -577,7 +579,8 @@ fn join(
     held: Option<Held>,
     joining: Option<(u64, &Options)>,
 ) -> GroupRequest {
-    let ((consumer, instance), (session_ms, options)) = (split(id), joining.unzip());
+    let (consumer, instance) = split(id);
+    let (session_ms, options) = joining.unzip();
     // Setting `held` prevents the request from taking the name over from another process.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join(JoinTopic {

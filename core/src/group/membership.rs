@@ -239,7 +239,8 @@ impl Membership {
             return;
         };
         sharing.aim();
-        let (partitions, members) = (sharing.partitions, &self.topics[&topic].members);
+        let partitions = sharing.partitions;
+        let members = &self.topics[&topic].members;
         if self.is_spread(&self.topics[&topic]) {
             return;
         }

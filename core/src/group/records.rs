@@ -157,10 +157,8 @@ impl Key {
         }
         let (rest, partition) = rest.rsplit_once('/')?;
         let (name, topic) = rest.rsplit_once('/').unwrap_or(("", rest));
-        let (topic, partition) = (
-            TopicId(Uuid::try_parse(topic).ok()?),
-            partition.parse().ok()?,
-        );
+        let topic = TopicId(Uuid::try_parse(topic).ok()?);
+        let partition = partition.parse().ok()?;
         let reader = match kind {
             "q" => return Some(Self::Queue(GroupId::try_from(name).ok()?, topic, partition)),
             "o" => Reader::Group(GroupId::try_from(name).ok()?),

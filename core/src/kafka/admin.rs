@@ -38,7 +38,9 @@ pub struct NewTopic<'a> {
 /// [`Malformed`].
 pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bool), Malformed> {
     let topics = from.list(|from| {
-        let (name, partitions, replication_factor) = (from.string()?, from.i32()?, from.i16()?);
+        let name = from.string()?;
+        let partitions = from.i32()?;
+        let replication_factor = from.i16()?;
         let assignments = from.list(|from| {
             let assignment = (from.i32()?, from.list(Reader::i32)?.unwrap_or_default());
             from.tags()?;
@@ -97,7 +99,8 @@ impl NewTopic<'_> {
             Some(value) => Ok(((*name).to_owned(), Edit::Set((*value).to_owned()))),
             None => Err((Code::InvalidConfig, format!("{name} has no value"))),
         });
-        let (edits, replicas) = (edits.collect::<Result<_, _>>()?, self.replicas()?);
+        let edits = edits.collect::<Result<_, _>>()?;
+        let replicas = self.replicas()?;
         let length = |length: usize| i32::try_from(length).unwrap_or(i32::MAX);
         let (partitions, factor) = match replicas.first() {
             Some(first) => (length(replicas.len()), length(first.len())),
@@ -222,7 +225,8 @@ pub fn delete_topics(from: &mut Reader<'_>, v: i16) -> Result<Vec<(TopicRef, boo
                 id: None,
             });
         }
-        let (name, id) = (from.nullable_string()?.map(str::to_owned), from.uuid()?);
+        let name = from.nullable_string()?.map(str::to_owned);
+        let id = from.uuid()?;
         from.tags()?;
         Ok(TopicRef {
             name,
@@ -253,7 +257,8 @@ pub type Partitions<'a> = Vec<(&'a str, Vec<i32>)>;
 /// [`Malformed`].
 pub fn describe_log_dirs<'a>(from: &mut Reader<'a>) -> Result<Option<Partitions<'a>>, Malformed> {
     let topics = from.list(|from| {
-        let (name, mut indices) = (from.string()?, from.list(Reader::i32)?.unwrap_or_default());
+        let name = from.string()?;
+        let mut indices = from.list(Reader::i32)?.unwrap_or_default();
         from.tags()?;
         // The response omits partitions that do not exist.
         indices.retain(|index| index.cast_unsigned() < PARTITIONS_MAX);

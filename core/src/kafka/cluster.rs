@@ -97,7 +97,8 @@ impl CreatePartitions {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let topics = from.list(|from| {
-            let (name, count) = (from.string()?.to_owned(), from.i32()?);
+            let name = from.string()?.to_owned();
+            let count = from.i32()?;
             let assignments = from.list(|from| {
                 let brokers = from.list(Reader::i32)?.unwrap_or_default();
                 from.tags().map(|()| brokers)
@@ -141,7 +142,8 @@ impl DeleteRecords {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         let topics = topics(from, |from| {
-            let (index, offset) = (from.i32()?, from.i64()?);
+            let index = from.i32()?;
+            let offset = from.i64()?;
             let before = (offset != -1).then(|| Offset::try_from(offset).unwrap_or(Offset::MAX));
             from.tags().map(|()| (index, before))
         })?;
@@ -302,8 +304,8 @@ impl DescribeCluster {
     /// # Errors
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
-        let (include_operations, endpoint_type) =
-            (from.bool()?, if v >= 1 { from.i8()? } else { BROKERS });
+        let include_operations = from.bool()?;
+        let endpoint_type = if v >= 1 { from.i8()? } else { BROKERS };
         Ok(Self {
             include_operations,
             endpoint_type,

@@ -340,7 +340,9 @@ impl<'a> SyncGroup<'a> {
                 Ok(None)
             }
         };
-        let (_instance, kind, _protocol) = (since(3)?, since(5)?, since(5)?);
+        let _instance = since(3)?;
+        let kind = since(5)?;
+        let _protocol = since(5)?;
         let shares = from.list(|from| {
             let share = (from.string()?, from.bytes()?.unwrap_or_default());
             from.tags()?;

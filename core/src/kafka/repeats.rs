@@ -10,7 +10,8 @@ pub(super) fn merged<K: Ord + Clone, V>(
     entries: impl IntoIterator<Item = (K, V)>,
     mut merge: impl FnMut(&mut V, V),
 ) -> Vec<(K, V)> {
-    let (mut all, mut positions) = (Vec::<(K, V)>::new(), BTreeMap::<K, usize>::new());
+    let mut all = Vec::<(K, V)>::new();
+    let mut positions = BTreeMap::<K, usize>::new();
     for (key, value) in entries {
         match positions.entry(key.clone()) {
             Entry::Occupied(position) => merge(&mut all[*position.get()].1, value),

@@ -66,8 +66,9 @@ impl<'a> Produce<'a> {
     /// [`Malformed`], including for a duplicate partition. The response has one result per
     /// partition, which could not report on two batches.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (transactional_id, acks, timeout_ms) =
-            (from.nullable_string()?, from.i16()?, from.i32()?);
+        let transactional_id = from.nullable_string()?;
+        let acks = from.i16()?;
+        let timeout_ms = from.i32()?;
         let mut repeated = false;
         let batch = |from: &mut Reader<'a>| Ok((from.i32()?, from.bytes()?.unwrap_or_default()));
         let topics = topics(from, batch, |_, _| repeated = true)?;
@@ -119,7 +120,9 @@ impl<'a> Fetch<'a> {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let _replica = from.i32()?;
-        let (wait_ms, bytes_min, bytes_max) = (from.i32()?, from.i32()?, from.i32()?);
+        let wait_ms = from.i32()?;
+        let bytes_min = from.i32()?;
+        let bytes_max = from.i32()?;
         let isolation = isolation(from)?;
         let (_session, session_epoch) = if v >= 7 {
             (from.i32()?, from.i32()?)

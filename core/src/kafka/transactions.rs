@@ -170,7 +170,8 @@ pub fn commit_offsets<'a>(
     from: &mut Reader<'a>,
     v: i16,
 ) -> Result<(Sender, Member<'a>, Places<Committed>), Malformed> {
-    let (id, group) = (from.string()?.to_owned(), from.string()?);
+    let id = from.string()?.to_owned();
+    let group = from.string()?;
     let sender = Sender {
         id,
         producer: producer(from)?,

@@ -74,8 +74,11 @@ proptest! {
         steps in prop::collection::vec((0_u64..3, prop::option::weighted(0.7, 0_u8..4), any::<bool>(), any::<bool>()), 1..40),
         batches_max in 1_usize..4,
     ) {
-        let (mut log, mut progress, mut index) = (Vec::new(), Progress::default(), BTreeMap::<u8, Entry>::new());
-        let (mut open, mut committed) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+        let mut log = Vec::new();
+        let mut progress = Progress::default();
+        let mut index = BTreeMap::<u8, Entry>::new();
+        let mut open = BTreeMap::<u64, Vec<_>>::new();
+        let mut committed = Vec::new();
         for (id, key, flag, reads) in steps {
             let offset = log.last().map_or(0, Batch::end_offset);
             if let Some(key) = key {

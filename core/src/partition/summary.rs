@@ -138,16 +138,15 @@ mod tests {
 
     #[test]
     fn equal_logs_do_not_outrank_each_other() {
-        let (one, other) = (
-            verified(log(&[(2, 5)], 9, 9), 7, None),
-            log(&[(1, 0), (2, 5)], 3, 9),
-        );
+        let one = verified(log(&[(2, 5)], 9, 9), 7, None);
+        let other = log(&[(1, 0), (2, 5)], 3, 9);
         assert!(!one.outranks(&other) && !other.outranks(&one));
     }
 
     #[test]
     fn of_two_different_records_the_one_that_the_newer_leader_had_wins() {
-        let (older, newer) = (log(&[(1, 0)], 5, 7), log(&[(1, 0), (2, 5)], 5, 9));
+        let older = log(&[(1, 0)], 5, 7);
+        let newer = log(&[(1, 0), (2, 5)], 5, 9);
         assert_wins(&newer, &older);
         assert_wins(&newer, &verified(older.clone(), 3, Some(5)));
         assert_wins(&verified(older.clone(), 3, Some(6)), &newer);

@@ -101,7 +101,8 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Ok(None);
     };
     let length = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);
-    let (number, kind) = (head.get_u32_le(), head.get_u8());
+    let number = head.get_u32_le();
+    let kind = head.get_u8();
     if length > LINK_BODY_BYTES_MAX {
         return Err(FrameError::TooLong { length });
     }
@@ -285,7 +286,8 @@ mod tests {
                 let (first, second) = body.split_at(body.len() / 2);
                 put(number, if number % 2 == 0 { Kind::Append } else { Kind::Replicate }, &[first, second], &mut stream);
             }
-            let (mut input, mut found) = (BytesMut::new(), vec![]);
+            let mut input = BytesMut::new();
+            let mut found = vec![];
             for bytes in stream.chunks(piece) {
                 input.extend_from_slice(bytes);
                 while let Some(frame) = take(&mut input).unwrap() {

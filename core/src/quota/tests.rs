@@ -107,7 +107,8 @@ fn extreme_numbers_do_not_overflow() {
 
 #[test]
 fn only_the_growth_between_two_reports_is_debited() {
-    let (mut ledger, other) = (ledger(0, rate(RATE)), BrokerId(2));
+    let mut ledger = ledger(0, rate(RATE));
+    let other = BrokerId(2);
     let mut merged = |total| {
         ledger.merge(0, other, published(total));
         wait_ms(&mut ledger, 0)
@@ -128,7 +129,8 @@ fn stored_bytes_and_connections_add_up_until_a_report_is_too_old() {
     let mut quotas = Quotas::default();
     quotas.stored_bytes = Some(100);
     quotas.connections = Some(3);
-    let (mut here, mut there) = (ledger(0, quotas), ledger(0, quotas));
+    let mut here = ledger(0, quotas);
+    let mut there = ledger(0, quotas);
     here.measure(0, |_| (40, 1));
     there.measure(0, |_| (60, 2));
     assert_eq!(
@@ -292,7 +294,8 @@ fn a_steady_overload_is_admitted_evenly_and_not_in_waves() {
     const WINDOW_MS: u64 = 500;
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let (brokers, mut windows) = (rng.random_range(2..=5), BTreeMap::<u64, u64>::new());
+        let brokers = rng.random_range(2..=5);
+        let mut windows = BTreeMap::<u64, u64>::new();
         let observe = |now, bytes| *windows.entry(now / WINDOW_MS).or_default() += bytes;
         run_observed(rng, brokers, Faults::default(), |_, _| 2 * RATE, observe);
         // The initial burst is repaid after 20 seconds.
@@ -334,7 +337,8 @@ fn a_busy_broker_and_quiet_ones_together_get_most_of_the_rate() {
 fn bursts_and_moving_between_brokers_gain_nothing() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let (period_ms, moves) = (rng.random_range(100..4_000), rng.random_bool(0.5));
+        let period_ms = rng.random_range(100..4_000);
+        let moves = rng.random_bool(0.5);
         let offered = |broker: usize, now: Mono| {
             let turn = usize::try_from(now / period_ms).unwrap();
             let is_active = if moves {

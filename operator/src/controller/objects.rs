@@ -385,7 +385,8 @@ mod tests {
 
     #[test]
     fn in_a_tenant_an_object_is_an_heir_before_it_has_its_full_name_and_a_stranger_never() {
-        let (now, mut objects) = (Instant::now(), Objects::default());
+        let now = Instant::now();
+        let mut objects = Objects::default();
         let mut owner = topic("a", "t", "1", 10, 1);
         objects.put(owner.clone(), now);
         owner.metadata.resource_version = Some("2".to_owned());

@@ -177,7 +177,8 @@ fn count_schema(_: &mut SchemaGenerator) -> Schema {
 
 /// Returns the definitions of `Tenant` and `TenantUsage`.
 pub(super) fn definitions() -> [CustomResourceDefinition; 2] {
-    let (mut tenant, mut usage) = (Tenant::crd(), TenantUsage::crd());
+    let mut tenant = Tenant::crd();
+    let mut usage = TenantUsage::crd();
     for (tenant, usage) in tenant
         .spec
         .versions

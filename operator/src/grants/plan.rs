@@ -50,7 +50,8 @@ pub(super) fn plan<'a>(
             object.name_any(),
         )
     });
-    let (mut counts, mut total) = (BTreeMap::<String, usize>::new(), 0);
+    let mut counts = BTreeMap::<String, usize>::new();
+    let mut total = 0;
     let mut admit = |namespace: &str, grant| {
         let count = counts.entry(namespace.to_owned()).or_default();
         let limit = if *count >= TENANT_GRANTS_MAX {
@@ -58,7 +59,8 @@ pub(super) fn plan<'a>(
         } else if total >= ALL_TENANTS_GRANTS_MAX {
             format!("all tenants together can have at most {ALL_TENANTS_GRANTS_MAX} Grants")
         } else {
-            (*count, total) = (*count + 1, total + 1);
+            *count = *count + 1;
+            total = total + 1;
             return Ok(grant);
         };
         Err(("TooManyGrants", format!("{limit}: merge or delete some")))

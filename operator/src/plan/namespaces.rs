@@ -122,7 +122,8 @@ mod tests {
         let given = Some(Some(
             json!({"kind": "Topic", "namespace": "other", "transferTo": "n"}),
         ));
-        let (absent, unmanaged) = (None, Some(None));
+        let absent = None;
+        let unmanaged = Some(None);
         // Each case lists the topic's name, the topic's owner, the companion's owner, the expected
         // objection for an ordinary namespace, and the expected objection for a namespace that may
         // adopt unmanaged topics.

@@ -217,11 +217,9 @@ fn a_paused_topic_that_is_as_declared_needs_nothing() {
 fn the_fewest_in_sync_replicas_follow_the_replication_factor_unless_given() {
     let mut small = settled();
     let topic = small.topic.as_mut().unwrap();
-    (
-        topic.config.replication_factor,
-        topic.replication_factor,
-        topic.config.min_isr,
-    ) = (1, 1, 1);
+    topic.config.replication_factor = 1;
+    topic.replication_factor = 1;
+    topic.config.min_isr = 1;
     let raised = change(planned(&spec(), &claim(), &small)).request;
     assert_eq!(
         (raised.replication_factor, raised.min_isr),
@@ -305,13 +303,11 @@ fn more_replicas_than_brokers_wait_for_brokers() {
 
 #[test]
 fn a_topic_that_nobody_owns_is_adopted_as_the_policy_says() {
-    let (matching, other) = (
-        with_config(|config| config.owner = None),
-        |config: &mut TopicConfig| {
-            config.owner = None;
-            config.retention_ms = Some(5);
-        },
-    );
+    let matching = with_config(|config| config.owner = None);
+    let other = |config: &mut TopicConfig| {
+        config.owner = None;
+        config.retention_ms = Some(5);
+    };
     let other = with_config(other);
     use AdoptionPolicy::{Adopt, AdoptIfMatching, Never};
     for (policy, observed, adopted) in [
@@ -349,7 +345,8 @@ fn a_topic_that_nobody_owns_is_adopted_as_the_policy_says() {
 
 #[test]
 fn of_two_objects_the_older_one_has_the_topic() {
-    let (older, younger) = (owner("a", 5, 1), owner("z", 15, 1));
+    let older = owner("a", 5, 1);
+    let younger = owner("z", 15, 1);
     let plan = planned(&spec(), &claim(), &owned_by(&older));
     assert_eq!(objection(&plan), Some(Objection::NameConflict));
     assert!(
@@ -600,7 +597,8 @@ fn encryption_is_judged_by_what_every_broker_says() {
         }
         observed
     };
-    let (yes, no) = (Some(true), Some(false));
+    let yes = Some(true);
+    let no = Some(false);
     use Encryption::{Disabled, Inherit, Required};
     for (encryption, sealed, fits) in [
         (Inherit, [yes, no, None], true),

@@ -356,7 +356,8 @@ mod tests {
             object
         };
         for (heir, left) in [(object("heir", 1), true), (going(object("heir", 1)), false)] {
-            let (found, written) = (json!(heir).to_string(), Arc::new(Mutex::new(Vec::new())));
+            let found = json!(heir).to_string();
+            let written = Arc::new(Mutex::new(Vec::new()));
             let writes = Arc::clone(&written);
             let kube = scripted_api_server(move |method, path, body| match *method {
                 _ if path.contains("customresourcedefinitions") => {

@@ -336,7 +336,8 @@ impl Pass<'_> {
     }
 
     async fn create(&self) -> anyhow::Result<()> {
-        let (pods, claims) = (self.pods().await?, self.claims().await?);
+        let pods = self.pods().await?;
+        let claims = self.claims().await?;
         let ids = pods.keys().copied().collect();
         let replicas = starting_count(
             self.manifest.wanted.brokers,

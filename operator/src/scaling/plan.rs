@@ -189,10 +189,8 @@ fn too_few_stay(
         .iter()
         .filter(|broker| broker.state == BrokerStanding::Active)
         .count();
-    let (active, needed) = (
-        u32::try_from(active).unwrap_or(u32::MAX),
-        wanted.min(INTERNAL_REPLICAS),
-    );
+    let active = u32::try_from(active).unwrap_or(u32::MAX);
+    let needed = wanted.min(INTERNAL_REPLICAS);
     let starts_drain = leaving.iter().any(|broker| !broker.draining);
     (active < needed && starts_drain && leaving.iter().any(|broker| broker.holds > 0)).then(|| {
         let message = format!(

@@ -140,7 +140,8 @@ impl Known {
 
     /// Returns the topic that an object consumes.
     pub(super) fn source(&self, object: &Subscription) -> Result<&TopicDescription, Outcome> {
-        let (namespace, name) = (Key::of(object).namespace, &object.spec.topic);
+        let namespace = Key::of(object).namespace;
+        let name = &object.spec.topic;
         let Some(other) = other_namespace(object) else {
             return self.own_topic(object, name);
         };
@@ -241,10 +242,8 @@ mod tests {
             object.status = serde_json::from_value::<Option<SubscriptionStatus>>(status).unwrap();
             said(group(&object, &tenancy()), |group| group.name)
         };
-        let (own, shared) = (
-            json!({"topic": "t"}),
-            json!({"topic": "t", "topicNamespace": "other"}),
-        );
+        let own = json!({"topic": "t"});
+        let shared = json!({"topic": "t", "topicNamespace": "other"});
         let stolen = json!({"topic": "t", "group": "other.g"});
         for (namespace, spec, status, expected) in [
             ("n", &own, json!(null), "n.g"),

@@ -181,7 +181,8 @@ impl Wanted {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);
         if let Some(found) = work.find(|work| work.topic == request.topic) {
-            let (found, default) = (WorkSettings::from(found.clone()), Backoff::default());
+            let found = WorkSettings::from(found.clone());
+            let default = Backoff::default();
             request.dead_letters = request
                 .dead_letters
                 .or(found.dead_letters.and(Some(DeadLetterMode::Own)));

@@ -60,7 +60,8 @@ pub(super) fn plan(
             kept,
         })
     };
-    let (name, prefix) = (object.name_any(), object.prefix());
+    let name = object.name_any();
+    let prefix = object.prefix();
     if name == home {
         let message = format!(
             "namespace {home} is that of the brokers, and its Grants are not restricted to a prefix"
@@ -115,13 +116,15 @@ fn wanted(object: &Tenant) -> Result<wire::Tenant, String> {
         };
         given.as_ref().map(read).transpose()
     };
-    let (spec, mut tenant) = (&object.spec, wire::Tenant::default());
+    let spec = &object.spec;
+    let mut tenant = wire::Tenant::default();
     tenant.prefix = object.prefix();
     tenant.owner = Some(OWNER.to_owned());
     tenant.members.service_accounts = vec![format!("{}/*", object.name_any())];
     tenant.members.users.clone_from(&spec.users);
     tenant.members.user_groups.clone_from(&spec.user_groups);
-    let (quotas, given) = (&mut tenant.quotas, &spec.quotas);
+    let quotas = &mut tenant.quotas;
+    let given = &spec.quotas;
     quotas.stored_bytes = size("storedBytes", &given.stored_bytes)?;
     quotas.partitions = given.partitions.map(u64::from);
     quotas.publish_bytes_per_second =
@@ -366,7 +369,8 @@ mod tests {
             found.tenant.owner = None;
             found
         };
-        let (same, other) = (stored(&json!({}), 0), stored(&json!({"prefix": "x-"}), 0));
+        let same = stored(&json!({}), 0);
+        let other = stored(&json!({"prefix": "x-"}), 0);
         let planned =
             |home, found| reason(plan(&object(&json!({})), home, found, &BTreeMap::new()));
         assert_eq!(planned("home", Some(same.clone())), "InForce");

@@ -117,7 +117,9 @@ impl Check {
             }
         };
         let mark = if good { "ok  " } else { "FAIL" };
-        let (name, bounds, explored) = (self.name, self.bounds(), outcome.explored);
+        let name = self.name;
+        let bounds = self.bounds();
+        let explored = outcome.explored;
         tell(format!(
             "{mark} {name}: {bounds}; {explored}, {seconds:.1} s; {verdict}"
         ));

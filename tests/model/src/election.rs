@@ -265,7 +265,8 @@ impl Election {
         }
         if (epoch, Some(name)) != (voter.epoch, voter.voted_for) {
             voter.role = Role::Follower;
-            (voter.epoch, voter.voted_for) = (epoch, Some(name));
+            voter.epoch = epoch;
+            voter.voted_for = Some(name);
         }
         let image = voter.accepted.clone();
         state.sent.insert(Message::Grant {
@@ -465,7 +466,8 @@ impl Election {
                 let voter = &mut state.voters[usize::from(*volume)];
                 voter.role = Role::Follower;
                 if self.is(Rule::PromiseNotPersisted) {
-                    (voter.epoch, voter.voted_for) = (place(&voter.accepted).0, None);
+                    voter.epoch = place(&voter.accepted).0;
+                    voter.voted_for = None;
                 }
             }
             Step::Lose(volume) => {

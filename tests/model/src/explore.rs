@@ -82,9 +82,12 @@ where
     M: Model,
     M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
-    let (laws, goals) = (laws(model), goals(model).collect::<Vec<_>>());
+    let laws = laws(model);
+    let goals = goals(model).collect::<Vec<_>>();
     let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-    let (mut count, mut steps, mut reached) = (0_u64, 0_u64, false);
+    let mut count = 0_u64;
+    let mut steps = 0_u64;
+    let mut reached = false;
     while steps < steps_max {
         count += 1;
         let Some(mut state) = model.init_states().pop() else {
@@ -171,7 +174,8 @@ where
     M::Action: PartialEq + Clone,
 {
     let mut state = model.init_states().pop()?;
-    let (mut possible, mut done) = (Vec::new(), Vec::new());
+    let mut possible = Vec::new();
+    let mut done = Vec::new();
     for step in trace {
         possible.clear();
         model.actions(&state, &mut possible);

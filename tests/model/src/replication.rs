@@ -157,7 +157,8 @@ impl Replication {
             leading.adding |= 1 << other;
         }
         state.wishes += 1;
-        let (part_epoch, registered) = (leading.part_epoch, leading.registered);
+        let part_epoch = leading.part_epoch;
+        let registered = leading.registered;
         let leader_epoch = replica.leader_epoch;
         if self.is(Rule::ShrinkBeforeCommit) {
             leading.isr &= isr;
@@ -262,7 +263,8 @@ impl Replication {
         } else {
             &log
         };
-        let (end, process) = (length(proven), replica.process);
+        let end = length(proven);
+        let process = replica.process;
         let me = u8::try_from(me).ok()?;
         state.sent.insert(Message::Matched {
             leader_epoch,
@@ -360,8 +362,10 @@ impl Replication {
             self.advance(state, me);
             return Some(());
         }
-        let (log, to) = (replica.log.clone(), replica.leading.as_ref()?.registered);
-        let (leader_epoch, high_watermark) = (replica.leader_epoch, replica.high_watermark);
+        let log = replica.log.clone();
+        let to = replica.leading.as_ref()?.registered;
+        let leader_epoch = replica.leader_epoch;
+        let high_watermark = replica.high_watermark;
         let from = u8::try_from(me).ok()?;
         state.sent.insert(Message::Replicate {
             leader_epoch,
@@ -384,12 +388,15 @@ fn refresh(leading: &mut Leading, entry: &Entry) {
     }
     leading.registered = entry.registered;
     if entry.part_epoch != leading.part_epoch {
-        (leading.isr, leading.part_epoch, leading.adding) = (entry.isr, entry.part_epoch, 0);
+        leading.isr = entry.isr;
+        leading.part_epoch = entry.part_epoch;
+        leading.adding = 0;
     }
 }
 
 fn restart(replica: &mut Replica) {
-    (replica.leading, replica.high_watermark) = (None, 0);
+    replica.leading = None;
+    replica.high_watermark = 0;
     replica.process += 1;
 }
 
@@ -496,7 +503,9 @@ impl Model for Replication {
                 state.losses += 1;
                 let replica = &mut state.replicas[usize::from(me)];
                 restart(replica);
-                (replica.log, replica.leader_epoch, replica.emptied) = (Vec::new(), 0, true);
+                replica.log = Vec::new();
+                replica.leader_epoch = 0;
+                replica.emptied = true;
             }
             Step::Register(me) => self.register(&mut state, usize::from(me)),
             Step::Alter(message) => self.alter(&mut state.entry, message)?,

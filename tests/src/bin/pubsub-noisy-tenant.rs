@@ -69,7 +69,8 @@ struct Publisher {
 
 impl Publisher {
     async fn open(team: &Team, protocol: &str, turn: u32, bytes: usize) -> Self {
-        let (partition, mut kafka) = ((turn % PARTITIONS).cast_signed(), None);
+        let partition = (turn % PARTITIONS).cast_signed();
+        let mut kafka = None;
         if protocol == "Kafka" {
             kafka = Some((
                 team.kafka(partition).await,
@@ -114,7 +115,8 @@ async fn latencies(team: &Team, duration: Duration) -> anyhow::Result<[f64; 2]> 
             }
             publishers.push(publisher);
         }
-        let (until, mut all) = (Instant::now() + duration, Vec::new());
+        let until = Instant::now() + duration;
+        let mut all = Vec::new();
         while Instant::now() < until {
             for publisher in &mut publishers {
                 let began = Instant::now();
@@ -138,14 +140,14 @@ async fn with_noise(
 ) -> anyhow::Result<([f64; 2], [f64; 2])> {
     let [generated, sent, stored] = [(); 3].map(|()| Arc::new(AtomicU64::new(0)));
     let (queue, queued) = mpsc::channel(NOISY_QUEUE);
-    let (queued, mut tasks) = (
-        Arc::new(Mutex::new(queued)),
-        JoinSet::<anyhow::Result<()>>::new(),
-    );
+    let queued = Arc::new(Mutex::new(queued));
+    let mut tasks = JoinSet::<anyhow::Result<()>>::new();
     for turn in 0..NOISY_CONNECTIONS {
         let mut publisher =
             Publisher::open(noisy, protocol, turn, NOISY_RECORD_BYTES as usize).await;
-        let (queued, sent, stored) = (Arc::clone(&queued), Arc::clone(&sent), Arc::clone(&stored));
+        let queued = Arc::clone(&queued);
+        let sent = Arc::clone(&sent);
+        let stored = Arc::clone(&stored);
         tasks.spawn(async move {
             while queued.lock().await.recv().await.is_some() {
                 stored.fetch_add(publisher.publish().await?.into(), Relaxed);
@@ -173,7 +175,8 @@ async fn with_noise(
     let rates = async {
         let counts = || [&offered, &stored].map(|count| count.load(Relaxed) as f64);
         sleep(BURST).await;
-        let (before, began) = (counts(), Instant::now());
+        let before = counts();
+        let began = Instant::now();
         sleep(STEADY).await;
         let allowed =
             began.elapsed().as_secs_f64() * f64::from(quota) / f64::from(NOISY_RECORD_BYTES);

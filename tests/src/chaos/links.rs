@@ -171,10 +171,8 @@ pub(super) async fn storm(world: &World) -> anyhow::Result<()> {
         Some("link storm"),
     );
     for _ in 0..25 {
-        let (from, to) = (
-            world.leader(&orders()).await.unwrap_or(ids[0]),
-            world.pick(&ids)?,
-        );
+        let from = world.leader(&orders()).await.unwrap_or(ids[0]);
+        let to = world.pick(&ids)?;
         world
             .cluster
             .proxies()

@@ -293,7 +293,8 @@ impl Report {
         )?;
         writeln!(out, "|---|---|---|---|---|---|---|---|---|")?;
         for run in &self.runs {
-            let (name, seed) = (&run.schedule, run.seed);
+            let name = &run.schedule;
+            let seed = run.seed;
             if let Some(why) = &run.skipped {
                 writeln!(out, "| {name} | {seed} | **skipped**: {why} | | | | | | |")?;
                 continue;

@@ -60,7 +60,8 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
             if !ROLES.iter().any(left) {
                 break;
             }
-            let (leader, controller) = (world.leader(&place).await?, world.controller().await?);
+            let leader = world.leader(&place).await?;
+            let controller = world.controller().await?;
             let role_of = |id: u32| match (id == leader, id == controller) {
                 (true, true) => Role::LeaderAndController,
                 (true, false) => Role::Leader,

@@ -220,7 +220,8 @@ async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, P
     {
         let id = u32::try_from(partition["id"].as_u64().context("no id")?)?;
         let leader = u32::try_from(partition["leader"].as_u64().context("no leader")?)?;
-        let (replicas, isr) = (ids_of(&partition["replicas"]), ids_of(&partition["isr"]));
+        let replicas = ids_of(&partition["replicas"]);
+        let isr = ids_of(&partition["isr"]);
         if replicas != isr {
             bail!("{partition}");
         }

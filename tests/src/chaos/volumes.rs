@@ -24,7 +24,8 @@ async fn lose(world: &World, victims: &[u32], role: &str) -> anyhow::Result<()> 
 }
 
 pub(super) async fn follower_lost(world: &World) -> anyhow::Result<()> {
-    let (leader, controller) = (world.leader(&orders()).await?, world.controller().await?);
+    let leader = world.leader(&orders()).await?;
+    let controller = world.controller().await?;
     let others = world.cluster.others(leader);
     let follower = others
         .iter()
@@ -129,7 +130,8 @@ pub(super) async fn rolled_back(world: &World) -> anyhow::Result<()> {
 pub(super) async fn swapped(world: &World) -> anyhow::Result<()> {
     let spared = world.pick(&world.cluster.ids())?;
     let pair = world.cluster.others(spared);
-    let (one, other) = (pair[0], pair[1]);
+    let one = pair[0];
+    let other = pair[1];
     world.fault(
         format!("brokers {one} and {other} get each other's volumes"),
         None,

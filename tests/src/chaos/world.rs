@@ -185,11 +185,9 @@ impl World {
         if answer.status != 200 {
             bail!("{answer}");
         }
-        let (topic, span, outcome) = (
-            topic.to_owned(),
-            self.stage.clock.since(began),
-            Outcome::Acked(()),
-        );
+        let topic = topic.to_owned();
+        let span = self.stage.clock.since(began);
+        let outcome = Outcome::Acked(());
         let made = AdminChange {
             topic,
             change: Change::Create,
@@ -211,7 +209,8 @@ impl World {
     }
 
     fn employ(&mut self) {
-        let (places, (publishers, members, administrators)) = (self.places(), self.shape.workers);
+        let places = self.places();
+        let (publishers, members, administrators) = self.shape.workers;
         let stage = || self.stage.clone();
         for (number, seed) in (0..publishers).zip(self.seed()..) {
             let churns = self.shape.churned && number + 1 == publishers;
@@ -251,7 +250,8 @@ impl World {
             ));
         }
         for (number, seed) in (0..members).zip(self.seed()..) {
-            let (group, topic) = (GROUP.to_owned(), ORDERS.to_owned());
+            let group = GROUP.to_owned();
+            let topic = ORDERS.to_owned();
             let member = Member {
                 group,
                 name: format!("member{number}"),
@@ -287,7 +287,8 @@ impl World {
             .into_iter()
             .flat_map(|id| std::iter::repeat_n(id, readers))
         {
-            let (places, stop) = (self.places(), self.readers.stop.clone());
+            let places = self.places();
+            let stop = self.readers.stop.clone();
             self.readers.add(read_again_and_again(
                 self.stage.clone(),
                 places,
@@ -303,7 +304,8 @@ impl World {
 
     /// Starts a watcher for a broker, and a reader of its replicas.
     fn watch(&mut self, broker: u32) {
-        let (from, stop) = (From::Own(broker), self.readers.stop.clone());
+        let from = From::Own(broker);
+        let stop = self.readers.stop.clone();
         self.readers.add(read(
             self.stage.clone(),
             self.places(),
@@ -333,7 +335,9 @@ impl World {
     /// Records a fault that is about to be injected. If `kind` is given, the pauses that the fault
     /// causes are aggregated with those of other faults of that kind.
     pub fn fault(&self, what: impl Into<String>, kind: Option<&str>) {
-        let (what, at, kind) = (what.into(), self.stage.clock.now(), kind.map(str::to_owned));
+        let what = what.into();
+        let at = self.stage.clock.now();
+        let kind = kind.map(str::to_owned);
         eprintln!(
             "    {:>7.1} s  {what}",
             Duration::from_millis(at).as_secs_f64()
@@ -371,7 +375,8 @@ impl World {
     pub async fn change(&self, via: u32, topic: &str, what: Change) -> Outcome<()> {
         let began = self.stage.clock.now();
         let outcome = change(&self.http, &self.stage.cluster, via, topic, &what).await;
-        let (topic, span) = (topic.to_owned(), self.stage.clock.since(began));
+        let topic = topic.to_owned();
+        let span = self.stage.clock.since(began);
         let made = AdminChange {
             topic,
             change: what,

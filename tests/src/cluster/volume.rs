@@ -211,11 +211,9 @@ impl Cluster {
             !self.is_running(one) && !self.is_running(other),
             "volumes in use are not exchanged"
         );
-        let (first, second, between) = (
-            self.place(one).data,
-            self.place(other).data,
-            self.aside(one),
-        );
+        let first = self.place(one).data;
+        let second = self.place(other).data;
+        let between = self.aside(one);
         std::fs::rename(&first, &between).context("move the first volume aside")?;
         std::fs::rename(&second, &first).context("move the second volume")?;
         std::fs::rename(&between, &second).context("move the first volume")

@@ -72,10 +72,8 @@ pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer
         epoch: -1,
         sequence: -1,
     });
-    let (count, base_ms) = (
-        i32::try_from(records.len()).expect("a small batch"),
-        records[0].timestamp_ms,
-    );
+    let count = i32::try_from(records.len()).expect("a small batch");
+    let base_ms = records[0].timestamp_ms;
     let mut body = Vec::new();
     body.put_i16(attributes.into());
     body.put_i32(count - 1);
@@ -122,9 +120,11 @@ pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer
 /// # Errors
 /// A batch is compressed.
 pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
-    let (mut all, mut end) = (Vec::new(), -1);
+    let mut all = Vec::new();
+    let mut end = -1;
     while batches.has_remaining() {
-        let (base_offset, length) = (batches.get_i64(), usize::try_from(batches.get_i32())?);
+        let base_offset = batches.get_i64();
+        let length = usize::try_from(batches.get_i32())?;
         // The leader epoch, magic and checksum come first.
         let mut batch = batches.split_to(length).split_off(9);
         let attributes = batch.get_i16();
@@ -133,13 +133,17 @@ pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
             "the batch at {base_offset} is compressed"
         );
         end = base_offset + i64::from(batch.get_i32()) + 1;
-        let (base_ms, max_ms) = (batch.get_i64(), batch.get_i64());
+        let base_ms = batch.get_i64();
+        let max_ms = batch.get_i64();
         // Skip the producer id, epoch and base sequence.
         batch.advance(14);
         for _ in 0..batch.get_i32() {
-            let (_length, _attributes) = (get_varint(&mut batch), batch.get_u8());
-            let (after_ms, delta) = (get_varint(&mut batch), get_varint(&mut batch));
-            let (key, value) = (get_bytes(&mut batch), get_bytes(&mut batch));
+            let _length = get_varint(&mut batch);
+            let _attributes = batch.get_u8();
+            let after_ms = get_varint(&mut batch);
+            let delta = get_varint(&mut batch);
+            let key = get_bytes(&mut batch);
+            let value = get_bytes(&mut batch);
             let mut headers = Vec::new();
             for _ in 0..get_varint(&mut batch) {
                 let name = String::from_utf8(get_bytes(&mut batch).unwrap_or_default())?;

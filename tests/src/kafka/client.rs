@@ -118,7 +118,9 @@ impl Client {
             })
             .await?;
         let mut from = Reader::new(&response, false);
-        let (_throttle_ms, code, message) = (from.i32()?, from.i16()?, from.nullable_string()?);
+        let _throttle_ms = from.i32()?;
+        let code = from.i16()?;
+        let message = from.nullable_string()?;
         ensure!(!RETRIABLE.contains(&code), "{message:?}");
         // If the lookup failed with a non-retriable error, use the broker that was just queried. It
         // should return the same error for the actual request.
@@ -146,7 +148,9 @@ impl Client {
             from.i8()?,
         );
         let leaders = from.list(|from| {
-            let (_code, index, leader) = (from.i16()?, from.i32()?, from.i32()?);
+            let _code = from.i16()?;
+            let index = from.i32()?;
+            let leader = from.i32()?;
             let _replicas_and_isr = (from.list(Reader::i32)?, from.list(Reader::i32)?);
             Ok((index, leader))
         })?;
@@ -166,7 +170,9 @@ impl Client {
     }
 
     fn node(&mut self, from: &mut Reader<'_>) -> Result<(i32, SocketAddr), Malformed> {
-        let (id, host, port) = (from.i32()?, from.string()?, from.i32()?);
+        let id = from.i32()?;
+        let host = from.string()?;
+        let port = from.i32()?;
         let host = if host == "localhost" {
             "127.0.0.1"
         } else {
@@ -187,7 +193,8 @@ impl Client {
         partition: i32,
         from: i64,
     ) -> anyhow::Result<(Vec<Fetched>, i64)> {
-        let (mut all, mut next) = (Vec::new(), from);
+        let mut all = Vec::new();
+        let mut next = from;
         loop {
             let (code, (last_stable, aborted, batches)) = self
                 .call(
@@ -203,10 +210,11 @@ impl Client {
                             .i32(8 << 20)
                     },
                     |from| {
-                        let (_throttle_ms, ()) =
-                            (from.i32()?, super::skip_to_first_partition(from)?);
-                        let (code, _high_watermark, last_stable) =
-                            (from.i16()?, from.i64()?, from.i64()?);
+                        let _throttle_ms = from.i32()?;
+                        let () = super::skip_to_first_partition(from)?;
+                        let code = from.i16()?;
+                        let _high_watermark = from.i64()?;
+                        let last_stable = from.i64()?;
                         let aborted = from
                             .list(|from| Ok((from.i64()?, from.i64()?)))?
                             .unwrap_or_default();
@@ -259,8 +267,9 @@ impl Client {
             |from| {
                 let _throttle_ms = from.i32()?;
                 first_partition(from, |from| {
-                    let (offset, _epoch, _metadata) =
-                        (from.i64()?, from.i32()?, from.nullable_string()?);
+                    let offset = from.i64()?;
+                    let _epoch = from.i32()?;
+                    let _metadata = from.nullable_string()?;
                     Ok((from.i16()?, offset))
                 })
             },
@@ -275,11 +284,14 @@ fn committed(
     mut batches: Bytes,
     mut aborted: Vec<(i64, i64)>,
 ) -> anyhow::Result<(Vec<Fetched>, i64)> {
-    let (mut all, mut end, mut aborting) = (Vec::new(), -1, BTreeSet::new());
+    let mut all = Vec::new();
+    let mut end = -1;
+    let mut aborting = BTreeSet::new();
     while !batches.is_empty() {
         let length = usize::try_from(Reader::new(&batches[8..], false).i32()?)?;
         let batch = batches.split_to(12 + length);
-        let (attributes, producer) = (batch[22], Reader::new(&batch[43..], false).i64()?);
+        let attributes = batch[22];
+        let producer = Reader::new(&batch[43..], false).i64()?;
         let records;
         (records, end) = batch::decode(batch)?;
         aborting.extend(

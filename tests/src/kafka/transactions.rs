@@ -75,7 +75,8 @@ impl Transactor {
 
     /// Sends InitProducerId with the current producer id and epoch, and returns the error code.
     pub async fn start(&mut self, timeout_ms: i32) -> anyhow::Result<i16> {
-        let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
+        let id = self.id.as_str();
+        let (producer, epoch) = self.producer;
         let response = self.client.call(
             Target::Transaction(id),
             (Api::InitProducerId, 5),
@@ -102,7 +103,8 @@ impl Transactor {
 
     /// Sends AddPartitionsToTxn, and returns the error code.
     pub async fn add_partition(&mut self, topic: &str, partition: i32) -> anyhow::Result<i16> {
-        let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
+        let id = self.id.as_str();
+        let (producer, epoch) = self.producer;
         let response = self.client.call(
             Target::Transaction(id),
             (Api::AddPartitionsToTxn, 3),
@@ -119,7 +121,8 @@ impl Transactor {
 
     /// Sends AddOffsetsToTxn, and returns the error code.
     pub async fn add_group(&mut self, group: &str) -> anyhow::Result<i16> {
-        let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
+        let id = self.id.as_str();
+        let (producer, epoch) = self.producer;
         let response = self.client.call(
             Target::Transaction(id),
             (Api::AddOffsetsToTxn, 4),
@@ -185,7 +188,8 @@ impl Transactor {
         partition: i32,
         batch: &Bytes,
     ) -> anyhow::Result<(i16, i64)> {
-        let (id, batch) = (self.id.as_str(), std::slice::from_ref(batch));
+        let id = self.id.as_str();
+        let batch = std::slice::from_ref(batch);
         let response = self.client.call(
             Target::Leader(topic, partition),
             (
@@ -250,7 +254,8 @@ impl Transactor {
     /// Sends a TxnOffsetCommit request without first adding the group to the transaction, and
     /// returns the error code.
     pub async fn send_offset(&mut self, commit: Commit<'_>) -> anyhow::Result<i16> {
-        let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
+        let id = self.id.as_str();
+        let (producer, epoch) = self.producer;
         let Commit {
             group,
             member,
@@ -286,11 +291,9 @@ impl Transactor {
 
     /// Sends EndTxn, and returns the error code.
     pub async fn end(&mut self, commits: bool) -> anyhow::Result<i16> {
-        let (id, (producer, epoch), is_first) = (
-            self.id.as_str(),
-            self.producer,
-            self.version == Version::One,
-        );
+        let id = self.id.as_str();
+        let (producer, epoch) = self.producer;
+        let is_first = self.version == Version::One;
         let response = self.client.call(
             Target::Transaction(id),
             (Api::EndTxn, if is_first { 4 } else { 5 }),
@@ -347,8 +350,10 @@ impl Transactor {
             |to| to.list(&[id], |to, id| _ = to.string(id)).tags(),
             |from| {
                 // The list has one element.
-                let (_throttle_ms, _length, code, _id) =
-                    (from.i32()?, from.i8()?, from.i16()?, from.string()?);
+                let _throttle_ms = from.i32()?;
+                let _length = from.i8()?;
+                let code = from.i16()?;
+                let _id = from.string()?;
                 Ok((
                     if code == 0 && from.string()? != state {
                         CONCURRENT_TRANSACTIONS

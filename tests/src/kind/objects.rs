@@ -108,7 +108,8 @@ impl Namespace {
     /// # Panics
     /// When the condition is not met by the deadline.
     pub async fn wait(&self, object: &str, condition: &str, deadline: Duration) {
-        let (start, condition) = (Instant::now(), format!("--for={condition}"));
+        let start = Instant::now();
+        let condition = format!("--for={condition}");
         loop {
             let left = deadline
                 .saturating_sub(start.elapsed())

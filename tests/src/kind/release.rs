@@ -391,10 +391,8 @@ impl Release {
 }
 
 fn helm(namespace: &Namespace, verb: &str, arguments: &[&str]) -> Call {
-    let (chart, deadline) = (
-        checkout("charts/pubsub"),
-        format!("{}s", ROLL_DEADLINE.as_secs()),
-    );
+    let chart = checkout("charts/pubsub");
+    let deadline = format!("{}s", ROLL_DEADLINE.as_secs());
     let fixed = [
         verb,
         "pubsub",
@@ -436,7 +434,8 @@ async fn roll_out(namespace: &Namespace, arguments: &[&str]) {
 async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
     let mut doors = BTreeMap::new();
     for id in 1..=BROKERS_MAX {
-        let (name, pod) = (format!("door-{id}"), format!("pubsub-broker-{}", id - 1));
+        let name = format!("door-{id}");
+        let pod = format!("pubsub-broker-{}", id - 1);
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {

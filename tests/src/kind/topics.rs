@@ -166,10 +166,8 @@ impl<'a> TopicObject<'a> {
             .run()
             .await?;
         let mut lines = printed.lines();
-        let (head, row) = (
-            lines.next().context("no head")?,
-            lines.next().context("no row")?,
-        );
+        let head = lines.next().context("no head")?;
+        let row = lines.next().context("no row")?;
         // Columns are separated by at least three spaces, and each cell starts where its column's
         // header starts.
         let mut starts: Vec<(&str, usize)> = Vec::new();

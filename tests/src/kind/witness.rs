@@ -88,10 +88,8 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
 async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     let mut asked = JoinSet::new();
     for id in release.ids() {
-        let (url, http) = (
-            format!("{}/admin/topics/{name}", release.url(id)),
-            http.clone(),
-        );
+        let url = format!("{}/admin/topics/{name}", release.url(id));
+        let http = http.clone();
         asked.spawn(async move {
             let answer = http
                 .try_send("GET", &url, Content::default(), ANSWER_MAX)

@@ -49,7 +49,8 @@ impl World {
         let Some(view) = process.views.get(&partition) else {
             return;
         };
-        let (process, leader_epoch) = (process.serial, view.leader_epoch);
+        let process = process.serial;
+        let leader_epoch = view.leader_epoch;
         let ticket = self.clients.ticket();
         self.confirms
             .open

@@ -172,7 +172,8 @@ impl World {
     /// Stops a process for `ms`, like SIGSTOP. With `frozen`, its clock stops too, as in a paused
     /// virtual machine.
     pub fn pause(&mut self, id: BrokerId, ms: u64, frozen: bool) {
-        let (now, until) = (self.now, self.now + ms);
+        let now = self.now;
+        let until = self.now + ms;
         let node = self
             .nodes
             .get_mut(&id)
@@ -180,7 +181,8 @@ impl World {
         node.paused_until = node.paused_until.max(until);
         if let (true, Some(process)) = (frozen, node.process.as_mut()) {
             process.clock.freeze(now, until);
-            (process.control_tick, process.replicas_tick) = (None, None);
+            process.control_tick = None;
+            process.replicas_tick = None;
         }
         self.note(id, "pause", ms, String::new);
         self.reschedule(id);
@@ -196,7 +198,8 @@ impl World {
         node.paused_until = node.paused_until.min(now);
         if let Some(process) = node.process.as_mut() {
             process.clock.thaw(now);
-            (process.control_tick, process.replicas_tick) = (None, None);
+            process.control_tick = None;
+            process.replicas_tick = None;
         }
         self.reschedule(id);
     }

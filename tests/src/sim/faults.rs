@@ -39,13 +39,15 @@ pub(super) fn someone(world: &mut World) -> BrokerId {
 }
 
 pub(super) fn one_ordinary(world: &mut World, may_lose_volume: bool) {
-    let (one, other) = (someone(world), someone(world));
+    let one = someone(world);
+    let other = someone(world);
     let ids = world.ids();
     match world.rng.below(20) {
         0 | 1 => world.kill(one),
         2..5 => ids.iter().for_each(|id| world.start(*id)),
         5 => {
-            let (ms, frozen) = (world.rng.between((100, 4_000)), world.rng.chance(300));
+            let ms = world.rng.between((100, 4_000));
+            let frozen = world.rng.chance(300);
             world.pause(one, ms, frozen);
         }
         6 => world.network.cut(one, other),
@@ -157,7 +159,8 @@ pub fn election_storm(world: &mut World) -> Flow {
 }
 
 fn one_storm(world: &mut World) {
-    let (one, other) = (someone(world), someone(world));
+    let one = someone(world);
+    let other = someone(world);
     match world.rng.below(10) {
         0 | 1 => restart(world, one),
         2 => world.network.cut(one, other),
@@ -204,7 +207,8 @@ pub fn replication_storm(world: &mut World) -> Flow {
 }
 
 pub(super) fn one_replication_fault(world: &mut World, may_lose_volume: bool) {
-    let (one, other) = (someone(world), someone(world));
+    let one = someone(world);
+    let other = someone(world);
     match world.rng.below(14) {
         0..3 => restart(world, one),
         3 => world.network.cut(one, other),

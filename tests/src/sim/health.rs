@@ -63,7 +63,8 @@ impl World {
         let Some(process) = node.process.as_mut() else {
             return;
         };
-        let (serial, local) = (process.serial, process.clock.local(now));
+        let serial = process.serial;
+        let local = process.clock.local(now);
 
         let mut observation = Observation {
             unresponsive: process.replicas.unresponsive(),

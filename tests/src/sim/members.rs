@@ -115,10 +115,8 @@ impl Members {
 
     fn born(&mut self) -> Member {
         self.lives += 1;
-        let (kafka, is_subscriber) = (
-            self.kafka.client(self.lives),
-            self.lives % 3 + self.subscribers_of_three > 2,
-        );
+        let kafka = self.kafka.client(self.lives);
+        let is_subscriber = self.lives % 3 + self.subscribers_of_three > 2;
         Member {
             name: format!("c{}", self.lives),
             kafka,
@@ -361,7 +359,8 @@ impl World {
         let member = &self.members.list[which];
         let owned: Vec<_> = member.owned.iter().map(|(no, next)| (*no, *next)).collect();
         let (partition, next) = self.rng.pick(&owned)?;
-        let (member_epoch, name) = (*member.epochs.get(&partition.topic)?, member.name.clone());
+        let member_epoch = *member.epochs.get(&partition.topic)?;
+        let name = member.name.clone();
         let offset = i64::try_from(next)
             .ok()?
             .checked_sub(1)

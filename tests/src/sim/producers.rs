@@ -220,7 +220,8 @@ impl World {
         let Some(process) = self.nodes.get(&to).and_then(|node| node.process.as_ref()) else {
             return;
         };
-        let (serial, ticket) = (process.serial, self.clients.ticket());
+        let serial = process.serial;
+        let ticket = self.clients.ticket();
         let Some(lane) = self.producers.lanes.get_mut(&(which, partition)) else {
             return;
         };

@@ -313,7 +313,8 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id) else {
             return Ok(());
         };
-        let (storage, cluster) = (node.disk.hard.storage_id, node.disk.hard.cluster_id);
+        let storage = node.disk.hard.storage_id;
+        let cluster = node.disk.hard.cluster_id;
         let Some(process) = node.process.as_mut() else {
             return Ok(());
         };
@@ -388,7 +389,8 @@ impl World {
         else {
             return;
         };
-        let (from_storage, cluster) = (node.disk.hard.storage_id, node.disk.hard.cluster_id);
+        let from_storage = node.disk.hard.storage_id;
+        let cluster = node.disk.hard.cluster_id;
         let body = Body::Answer {
             push,
             process,
@@ -406,7 +408,8 @@ impl World {
 
     /// Puts a packet onto the network.
     pub fn transmit(&mut self, packet: Packet) {
-        let (from, to) = (packet.from, packet.to);
+        let from = packet.from;
+        let to = packet.to;
         let known = self
             .network
             .known
@@ -459,7 +462,8 @@ impl World {
         };
         match packet.body {
             Body::Control(message) => {
-                let (from, from_storage) = (packet.from, packet.from_storage);
+                let from = packet.from;
+                let from_storage = packet.from_storage;
                 self.control_input(
                     packet.to,
                     control::Input::Message {

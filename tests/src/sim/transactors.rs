@@ -139,7 +139,8 @@ impl Transactors {
     fn advance(&mut self, life: u64, stage: Stage) {
         let transactor = self.list.get_mut(&life).expect("producers stay listed");
         if !matches!(transactor.stage, Stage::Gone) {
-            (transactor.stage, transactor.rests_until) = (stage, 0);
+            transactor.stage = stage;
+            transactor.rests_until = 0;
             transactor.step += 1;
         }
     }
@@ -205,7 +206,8 @@ impl World {
     }
 
     fn start_transactor(&mut self, name: usize) {
-        let (raises_epoch, sequences) = (self.rng.chance(500), BTreeMap::new());
+        let raises_epoch = self.rng.chance(500);
+        let sequences = BTreeMap::new();
         let transactor = Transactor {
             name,
             raises_epoch,
@@ -302,17 +304,16 @@ impl World {
     }
 
     fn plan_transaction(&mut self, life: u64, producer: ProducerEpoch) {
-        let (mut writes, mut values) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut values = Vec::new();
         let transactor = self.transactors.list.get_mut(&life).expect("it acts");
         for _ in 0..self.rng.between((1, 3)) {
             let partition = self
                 .rng
                 .pick(&self.transactors.partitions)
                 .expect("transactions have begun");
-            let (sequence, value) = (
-                transactor.sequences.entry(partition).or_default(),
-                self.clients.ticket(),
-            );
+            let sequence = transactor.sequences.entry(partition).or_default();
+            let value = self.clients.ticket();
             writes.insert(
                 0,
                 Write::Records(partition, batch_of(producer, *sequence, value)),
@@ -329,7 +330,8 @@ impl World {
             writes.len()
         };
         writes.splice(place..place, offset_of.map(Write::Offset));
-        let (name, is_added) = (transactor.name, transactor.raises_epoch);
+        let name = transactor.name;
+        let is_added = transactor.raises_epoch;
         let transaction = Transaction {
             name,
             producer,

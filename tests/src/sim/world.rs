@@ -193,13 +193,13 @@ impl World {
 
     /// Starts a broker's process on its volume; nothing happens if it is up.
     pub fn start(&mut self, id: BrokerId) {
-        let (run_id, base, seed) = (
-            RunId(self.rng.uuid()),
-            self.rng.below(1_000_000),
-            self.rng.bits(),
-        );
+        let run_id = RunId(self.rng.uuid());
+        let base = self.rng.below(1_000_000);
+        let seed = self.rng.bits();
         self.serial += 1;
-        let (serial, now, rules) = (self.serial, self.now, self.rules());
+        let serial = self.serial;
+        let now = self.now;
+        let rules = self.rules();
         let genesis = (1..=self.setup.voters).map(BrokerId).collect();
         let config = ControlConfig {
             run_id,
@@ -407,10 +407,8 @@ impl World {
         };
         let serial = process.serial;
         let due = |deadline: u64| process.clock.global(deadline).clamp(now + 1, now + 60_000);
-        let (control, replicas) = (
-            due(process.control.deadline()),
-            due(process.replicas.deadline()),
-        );
+        let control = due(process.control.deadline());
+        let replicas = due(process.replicas.deadline());
         let control = process
             .control_tick
             .is_none_or(|at| control < at)

@@ -94,10 +94,8 @@ struct Work<'a> {
 
 /// Creates, changes and deletes topics until it is stopped.
 pub async fn administrate(stage: Stage, administrator: Administrator, stop: Stop) -> History {
-    let (route, rng) = (
-        Route::new(&stage.cluster, administrator.seed),
-        Rng::new(administrator.seed),
-    );
+    let route = Route::new(&stage.cluster, administrator.seed);
+    let rng = Rng::new(administrator.seed);
     let history = History::default();
     let mut work = Work {
         stage: &stage,
@@ -158,7 +156,8 @@ impl Work<'_> {
         if self.stop.stopped() {
             return None;
         }
-        let (began, via) = (self.stage.clock.now(), self.route.broker);
+        let began = self.stage.clock.now();
+        let via = self.route.broker;
         let outcome = self::change(&self.http, &self.stage.cluster, via, topic, &change).await;
         let acked = outcome.acked().copied();
         match acked {

@@ -71,7 +71,8 @@ impl Work<'_> {
     }
 
     fn stood(&mut self, partition: u32, committed: i64, began: u64) {
-        let (place, span) = (self.place(partition), self.stage.clock.since(began));
+        let place = self.place(partition);
+        let span = self.stage.clock.since(began);
         self.history.standings.push(Standing {
             group: self.member.group.clone(),
             place,
@@ -157,15 +158,11 @@ impl Work<'_> {
                 .noticed
                 .push(Violation::of(Rule::GroupSkipsNothing, what));
         }
-        let (reader, group) = (
-            format!("{}.{}", self.member.group, self.member.name),
-            self.member.group.clone(),
-        );
-        let (place, via, span) = (
-            self.place(partition),
-            self.route.broker,
-            self.stage.clock.since(began),
-        );
+        let reader = format!("{}.{}", self.member.group, self.member.name);
+        let group = self.member.group.clone();
+        let place = self.place(partition);
+        let via = self.route.broker;
+        let span = self.stage.clock.since(began);
         let read = Read {
             reader,
             group: Some(group),
@@ -198,8 +195,10 @@ impl Work<'_> {
         if outcome.acked().is_none() {
             self.failed().await;
         }
-        let (group, member) = (self.member.group.clone(), self.member.name.clone());
-        let (place, span) = (self.place(partition), self.stage.clock.since(began));
+        let group = self.member.group.clone();
+        let member = self.member.name.clone();
+        let place = self.place(partition);
+        let span = self.stage.clock.since(began);
         self.history.commits.push(Commit {
             group,
             member,

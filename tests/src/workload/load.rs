@@ -110,12 +110,11 @@ impl Loaded {
             .publishes
             .iter()
             .filter(|publish| matches!(publish.outcome, Outcome::Unknown(_)));
-        let (acked, all, unknown) = (
-            self.history.acked(),
-            self.history.publishes.len(),
-            unknown.count(),
-        );
-        let (pause, claims) = (self.longest_pause(), &self.history.claims);
+        let acked = self.history.acked();
+        let all = self.history.publishes.len();
+        let unknown = unknown.count();
+        let pause = self.longest_pause();
+        let claims = &self.history.claims;
         eprintln!(
             "{fault}: {acked} of {all} acknowledged, {unknown} unknown, longest pause {pause:?}, controllers by epoch {claims:?}"
         );

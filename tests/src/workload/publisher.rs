@@ -39,7 +39,8 @@ pub struct Plan {
 impl Plan {
     /// Returns a publisher that sends one record after the other as fast as it can.
     pub fn eager(number: usize, place: Place, seed: u64) -> Self {
-        let (pause, timeout) = (Duration::ZERO, Duration::from_secs(8));
+        let pause = Duration::ZERO;
+        let timeout = Duration::from_secs(8);
         Self {
             number,
             place,
@@ -63,10 +64,12 @@ pub struct Sequence {
 
 /// Publishes until it is stopped.
 pub async fn publish(stage: Stage, plan: Plan, stop: Stop) -> History {
-    let (http, mut route) = (Http::new(), Route::new(&stage.cluster, plan.seed));
+    let http = Http::new();
+    let mut route = Route::new(&stage.cluster, plan.seed);
     let producer = Uuid::from_u64_pair(plan.seed, u64::try_from(plan.number).unwrap_or_default());
     let mut history = History::default();
-    let (mut made, mut number) = (0_u64, 0_u64);
+    let mut made = 0_u64;
+    let mut number = 0_u64;
     while !stop.stopped() {
         let values: Vec<String> = (made..)
             .take(plan.batch)
@@ -107,7 +110,8 @@ async fn one(
     sequence: Option<Sequence>,
     stop: &Stop,
 ) -> Publish {
-    let (began, cluster) = (stage.clock.now(), &stage.cluster);
+    let began = stage.clock.now();
+    let cluster = &stage.cluster;
     let mut tries = 0;
     let mut perhaps = None;
     loop {
@@ -142,8 +146,10 @@ async fn one(
             Outcome::Acked(_) => route.answered(cluster),
             Outcome::Refused(_) | Outcome::Unknown(_) => route.failed(cluster).await,
         }
-        let (number, sequence) = (plan.number, sequence.map(|sequence| sequence.number));
-        let (place, span) = (plan.place.clone(), stage.clock.since(began));
+        let number = plan.number;
+        let sequence = sequence.map(|sequence| sequence.number);
+        let place = plan.place.clone();
+        let span = stage.clock.since(began);
         return Publish {
             publisher: number,
             place,
@@ -234,7 +240,8 @@ fn sort(status: u16, body: &Value, count: usize, shown: &str) -> Outcome<u64> {
 
 /// Publishes one value to partition 0 of a topic, with a generous timeout.
 pub async fn publish_once(http: &Http, url: &str, topic: &str, value: &str) -> Outcome<u64> {
-    let (place, values) = (Place::of(topic, 0), [value.to_owned()]);
+    let place = Place::of(topic, 0);
+    let values = [value.to_owned()];
     let timeout = Duration::from_secs(8);
     Request {
         place: &place,
@@ -285,7 +292,8 @@ mod tests {
 
     #[test]
     fn a_sequence_number_travels_in_three_headers() {
-        let (place, values) = (Place::of("t", 0), ["v".to_owned()]);
+        let place = Place::of("t", 0);
+        let values = ["v".to_owned()];
         let sequence = Some(Sequence {
             producer: Uuid::from_u128(7),
             number: 3,

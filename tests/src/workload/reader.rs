@@ -40,7 +40,8 @@ pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop:
         From::Own(broker) => format!("reader of broker {broker}"),
         From::Any => format!("reader {seed}"),
     };
-    let (http, mut route) = (Http::new(), Route::new(&stage.cluster, seed));
+    let http = Http::new();
+    let mut route = Route::new(&stage.cluster, seed);
     let mut next: BTreeMap<Place, u64> = BTreeMap::new();
     let mut history = History::default();
     while !stop.stopped() {
@@ -65,10 +66,13 @@ pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop:
             match records(&answer, from) {
                 Ok(records) if records.is_empty() => {}
                 Ok(records) => {
-                    let (group, via, from) = (None, broker, Some(*next));
+                    let group = None;
+                    let via = broker;
+                    let from = Some(*next);
                     *next = records.last().map_or(*next, |(offset, _)| offset + 1);
-                    let (reader, place, span) =
-                        (name.clone(), place.clone(), stage.clock.since(began));
+                    let reader = name.clone();
+                    let place = place.clone();
+                    let span = stage.clock.since(began);
                     history.reads.push(Read {
                         reader,
                         group,

@@ -46,11 +46,9 @@ pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<
 
 /// Processes records until it is stopped.
 pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
-    let (http, mut route, mut rng) = (
-        Http::new(),
-        Route::new(&stage.cluster, worker.seed),
-        Rng::new(worker.seed),
-    );
+    let http = Http::new();
+    let mut route = Route::new(&stage.cluster, worker.seed);
+    let mut rng = Rng::new(worker.seed);
     let mut history = History::default();
     while !stop.stopped() {
         let Worker { group, topic, .. } = &worker;

@@ -453,10 +453,8 @@ async fn two_operators_do_not_look_after_the_same_topics() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn only_one_release_enables_tenancy() {
-    let (first, second) = (
-        TestNamespace::new("tenancy-first").await,
-        TestNamespace::new("tenancy-second").await,
-    );
+    let first = TestNamespace::new("tenancy-first").await;
+    let second = TestNamespace::new("tenancy-second").await;
     first.install("pubsub", "tenancy.enabled=true").await;
     assert!(
         first.upgrade("pubsub", "tenancy.enabled=true").is_ok(),

@@ -334,10 +334,8 @@ pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
                 (&Value::Null, vec![])
             }
             "RoleBinding" | "ClusterRoleBinding" => {
-                let (role, subject) = (
-                    &object.value["roleRef"],
-                    &object.value["subjects"][0]["name"],
-                );
+                let role = &object.value["roleRef"];
+                let subject = &object.value["subjects"][0]["name"];
                 if !exists(role["kind"].as_str().unwrap(), &role["name"])
                     || !exists("ServiceAccount", subject)
                 {

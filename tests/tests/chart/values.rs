@@ -60,7 +60,8 @@ pub(crate) fn differences() -> Vec<String> {
     let schema = schema();
     let text = fs::read_to_string(root().join("charts/pubsub/values.yaml")).unwrap();
     let values: Value = serde_yaml::from_str(&text).unwrap();
-    let (mut known, mut given) = (BTreeSet::new(), BTreeSet::new());
+    let mut known = BTreeSet::new();
+    let mut given = BTreeSet::new();
     listed(&schema, &schema, "", &mut known);
     with_default(&schema, &schema, &values, "", &mut given);
     // `global` belongs to Helm, and a parent chart uses `enabled` to switch this chart on or off.

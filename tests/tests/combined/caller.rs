@@ -116,7 +116,8 @@ impl Caller {
 
     /// Returns all pages of an export.
     pub(crate) async fn pages(&self, via: u32, path: &str) -> Result<Vec<Value>> {
-        let (mut pages, mut next) = (Vec::new(), Some(0));
+        let mut pages = Vec::new();
+        let mut next = Some(0);
         while let Some(cursor) = next {
             let page = self.get(via, &format!("{path}?cursor={cursor}")).await?;
             next = page["next"].as_u64();

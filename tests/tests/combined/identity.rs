@@ -197,18 +197,18 @@ async fn grants_name_the_users_of_one_issuer_and_tokens_for_others_are_refused()
 async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_connections()
 -> Result<()> {
     let (root, _cluster) = administrator().await;
-    let (token, new_key) = (ROTATING.token("root", &[]), Key::new());
-    let (old, new) = (
-        root.showing(token.clone()),
-        root.showing(new_key.sign(&ROTATING.claims("root", &[]))),
-    );
+    let token = ROTATING.token("root", &[]);
+    let new_key = Key::new();
+    let old = root.showing(token.clone());
+    let new = root.showing(new_key.sign(&ROTATING.claims("root", &[])));
     old.is_accepted().await?;
     assert_eq!(
         old.get(1, "/session").await?["administrator"],
         false,
         "only corp's root is one"
     );
-    let (old_session, mut kafka) = (old.log_in(1).await?, root.open_kafka().await?);
+    let old_session = old.log_in(1).await?;
+    let mut kafka = root.open_kafka().await?;
     old_session.is_accepted().await?;
     assert!(oauthbearer(&mut kafka, &token).await?.0 == 0 && is_served(&mut kafka).await);
 
@@ -228,7 +228,8 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
         old_session.is_refused("has been removed")
     )?;
 
-    let (started, before) = (Instant::now(), ROTATING.state().fetches);
+    let started = Instant::now();
+    let before = ROTATING.state().fetches;
     let invented = (0..100).map(|_| root.showing(Key::new().sign(&ROTATING.claims("eve", &[]))));
     let refusals = invented.map(async |caller| {
         caller
@@ -250,8 +251,10 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
 async fn a_kafka_connection_ends_with_its_token_unless_it_authenticates_again() -> Result<()> {
     let (root, _cluster) = administrator().await;
     root.is_accepted().await?;
-    let (mut expiring, mut renewed) = (root.open_kafka().await?, root.open_kafka().await?);
-    let (mut claims, seconds) = (CORP.claims("carol", &[]), 8 * i64::from(timeout_scale()));
+    let mut expiring = root.open_kafka().await?;
+    let mut renewed = root.open_kafka().await?;
+    let mut claims = CORP.claims("carol", &[]);
+    let seconds = 8 * i64::from(timeout_scale());
     claims["exp"] = json!(in_seconds(seconds - LEEWAY_SECONDS));
     for kafka in [&mut expiring, &mut renewed] {
         let (code, lifetime_ms) = oauthbearer(kafka, &CORP.key.sign(&claims)).await?;
@@ -333,7 +336,9 @@ async fn dead_letters_are_written_with_the_grants_of_the_user_who_redirected_the
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_successors()
 -> Result<()> {
-    let ((root, _cluster), key, listed_at) = (administrator().await, Key::new(), in_seconds(0));
+    let (root, _cluster) = administrator().await;
+    let key = Key::new();
+    let listed_at = in_seconds(0);
     let token = |uid: &str, issued: i64| {
         let own = json!({"serviceaccount": {"name": "web", "uid": uid}});
         root.showing(
@@ -355,7 +360,8 @@ async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_
         token("3", listed_at),
     ];
     supply(&["1", "2"]).await?;
-    let (session, mut kafka) = (deleted.log_in(1).await?, deleted.connect(2).await?);
+    let session = deleted.log_in(1).await?;
+    let mut kafka = deleted.connect(2).await?;
     session.is_accepted().await?;
     supply(&["2"]).await?;
     deleted.is_refused("shop/web was deleted").await?;
@@ -369,7 +375,9 @@ async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_
 async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supplies_none()
 -> Result<()> {
     let _alone = alone().await;
-    let (issuer, renamed, untrusted) = (Issuer::start(), Issuer::start(), Issuer::start_with_tls());
+    let issuer = Issuer::start();
+    let renamed = Issuer::start();
+    let untrusted = Issuer::start_with_tls();
     renamed.state().discovery["issuer"] = json!("https://other.example");
     let mut entries = json!([
         issuer.entry("corp"),

@@ -30,7 +30,8 @@ pub(crate) struct Key(String, EcdsaKeyPair);
 
 impl Key {
     pub(crate) fn new() -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
         Self(uuid::Uuid::new_v4().to_string(), pair)
@@ -95,7 +96,8 @@ impl Issuer {
     }
 
     fn serve(tls: Option<Arc<ServerConfig>>) -> Self {
-        let (listener, key) = (TcpListener::bind("127.0.0.1:0").unwrap(), Key::new());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let key = Key::new();
         let url = format!(
             "http{}://{}",
             if tls.is_some() { "s" } else { "" },

@@ -188,7 +188,8 @@ impl Request {
     }
 
     fn write_transactional<'a>(&self, api: Api, to: &'a mut Writer) -> &'a mut Writer {
-        let (group, (id, epoch)) = (&self.group, self.producer.unwrap_or_default());
+        let group = &self.group;
+        let (id, epoch) = self.producer.unwrap_or_default();
         match api {
             Api::AddPartitionsToTxn => self.partition(to.string(group).i64(id).i16(epoch)),
             Api::AddOffsetsToTxn => to.string(group).i64(id).i16(epoch).string(group),
@@ -236,13 +237,15 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         }
         Api::OffsetFetch => {
             skip_to_first_partition(from)?;
-            let (offset, _metadata) = (from.i64()?, from.nullable_string()?);
+            let offset = from.i64()?;
+            let _metadata = from.nullable_string()?;
             return Ok((from.i16()?, offset));
         }
         Api::JoinGroup => return Ok((from.i16()?, from.i32()?.into())),
         Api::ListOffsets => {
             skip_to_first_partition(from)?;
-            let (code, _timestamp_ms) = (from.i16()?, from.i64()?);
+            let code = from.i16()?;
+            let _timestamp_ms = from.i64()?;
             return Ok((code, from.i64()?));
         }
         Api::DeleteRecords => {

@@ -58,7 +58,8 @@ impl fmt::Display for Outcome {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_and_kafka_api_has_a_row() {
-    let (world, rows) = (World::get().await, rows());
+    let world = World::get().await;
+    let rows = rows();
     let mut missing = Vec::new();
     for (path, methods) in world.admin.get(1, "/openapi.json").await.unwrap()["paths"]
         .as_object()
@@ -297,7 +298,8 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
         fixture.json(row.body)
     };
     let response = caller.send(via, &operation, &body).await?;
-    let (mut status, mut body) = (response.status, response.text());
+    let mut status = response.status;
+    let mut body = response.text();
     if status == 200 && path.starts_with("/export/") {
         body = serde_json::to_string(&caller.pages(via, path).await?)?;
     }

@@ -65,7 +65,8 @@ const SHRINK_TIME: Duration = Duration::from_secs(120);
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_behaves_like_the_model() {
     let caller = start().await;
-    let (mut reached, mut all_decided) = (BTreeSet::new(), true);
+    let mut reached = BTreeSet::new();
+    let mut all_decided = true;
     for seed in SEEDS {
         match check(&caller, seed).await {
             Some(combinations) => reached.extend(combinations),
@@ -119,7 +120,8 @@ async fn start() -> Caller {
 /// Runs the sequence of a seed, and returns the feature combinations that it reached. Returns
 /// `None` if the run ended with [`Undecided`].
 async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
-    let (mut operations, began) = (sequence(seed), Instant::now());
+    let mut operations = sequence(seed);
+    let began = Instant::now();
     match Run::all(caller, &operations).await {
         Ok(reached) => {
             eprintln!(
@@ -152,7 +154,8 @@ async fn shrink(
     mut operations: Vec<Operation>,
     mut error: anyhow::Error,
 ) -> (Vec<Operation>, anyhow::Error) {
-    let (end, mut length) = (Instant::now() + SHRINK_TIME, operations.len());
+    let end = Instant::now() + SHRINK_TIME;
+    let mut length = operations.len();
     while length > 1 {
         length = length.div_ceil(2);
         let mut start = 0;
@@ -162,7 +165,8 @@ async fn shrink(
             match Run::all(caller, &shorter).await {
                 Err((count, failure)) if !failure.is::<Undecided>() => {
                     shorter.truncate(count);
-                    (operations, error) = (shorter, failure);
+                    operations = shorter;
+                    error = failure;
                 }
                 _ => start += length,
             }

@@ -56,7 +56,8 @@ fn account(admin: &Caller, namespace: &str) -> Caller {
 /// Makes a namespace a tenant, and returns a member once every broker knows it.
 async fn tenant(admin: &Caller, name: &str, quotas: Value) -> Result<Caller> {
     let body = json!({"members": {"service_accounts": [format!("{name}/*")]}, "quotas": quotas});
-    let (path, member) = (format!("/admin/tenants/{name}"), account(admin, name));
+    let path = format!("/admin/tenants/{name}");
+    let member = account(admin, name);
     admin.call(1, &format!("PUT {path}"), &body).await?;
     member
         .everywhere(&path, |found| {

@@ -140,11 +140,13 @@ async fn an_upgrade_under_load_loses_nothing_and_pauses_briefly() {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn an_upgrade_takes_no_broker_away_while_another_one_is_missing() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
+    let release = &held.release;
+    let namespace = &held.release.namespace;
     let (_, topic) = topic(release, "spared").await;
     let load = Load::start(release, &topic, 4, 1);
     load.progress(100).await;
-    let (home, highest) = (release.node_of(1).await, release.pod_uid(3).await.unwrap());
+    let home = release.node_of(1).await;
+    let highest = release.pod_uid(3).await.unwrap();
     node::close(&home).await;
     namespace.remove("pod/pubsub-broker-0").await;
     let set = "statefulset/pubsub-broker";
@@ -227,7 +229,8 @@ async fn an_upgrade_takes_no_broker_away_while_another_one_is_missing() {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn brokers_that_are_all_stopped_do_not_wait_for_each_other() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
+    let release = &held.release;
+    let namespace = &held.release.namespace;
     let began = Instant::now();
     namespace
         .call(["scale", "statefulset/pubsub-broker", "--replicas=0"])
@@ -257,10 +260,12 @@ async fn brokers_that_are_all_stopped_do_not_wait_for_each_other() {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn without_brokers_ready_is_unknown_after_a_minute_and_comes_back_with_them() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
+    let release = &held.release;
+    let namespace = &held.release.namespace;
     let (name, topic) = topic(release, "outage").await;
     let kept = topic.publish(1, "kept").await;
-    let (known, late) = (TopicObject::named(namespace, &name), unique("late"));
+    let known = TopicObject::named(namespace, &name);
+    let late = unique("late");
     known.wait_cell("ISR", "3/3").await;
     let witness = Witness::of(release, &name);
     let began = Instant::now();

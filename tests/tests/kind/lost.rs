@@ -31,10 +31,8 @@ async fn broker_lost_under_load(
     let (name, topic) = topic(release, "lost").await;
     let object = TopicObject::named(&release.namespace, &name);
     let victim = victim(&topic).await;
-    let (load, witness) = (
-        Load::start(release, &topic, 4, 1),
-        Witness::of(release, &name),
-    );
+    let load = Load::start(release, &topic, 4, 1);
+    let witness = Witness::of(release, &name);
     load.progress(200).await;
     lose(victim).await;
     load.progress(200).await;
@@ -111,7 +109,8 @@ async fn nothing_acknowledged_is_lost_when_the_leaders_pod_is_deleted_by_force()
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn service_accounts_are_accepted_again_after_all_volumes_are_lost() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
+    let release = &held.release;
+    let namespace = &held.release.namespace;
     let token = namespace
         .call(["create", "token", "default"])
         .run()

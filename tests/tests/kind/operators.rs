@@ -15,8 +15,11 @@ use std::time::{Duration, Instant};
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn what_changed_while_the_operator_was_down_is_done_when_it_is_back() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
-    let (grows, goes, comes) = (unique("grows"), unique("goes"), unique("comes"));
+    let release = &held.release;
+    let namespace = &held.release.namespace;
+    let grows = unique("grows");
+    let goes = unique("goes");
+    let comes = unique("comes");
     let growing = TopicObject::ready(namespace, &grows, &json!({"partitions": 1})).await;
     let going = TopicObject::ready(namespace, &goes, &json!({})).await;
     let restarts = broker_restarts(namespace).await;

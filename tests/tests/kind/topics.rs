@@ -29,10 +29,8 @@ async fn the_sample_topic_becomes_ready_and_its_columns_say_what_is() {
         began.elapsed(),
     );
     let orders = TopicObject::named(namespace, "orders");
-    let (spec, described) = (
-        orders.get().await.unwrap(),
-        Topic::named(&held.release, "orders"),
-    );
+    let spec = orders.get().await.unwrap();
+    let described = Topic::named(&held.release, "orders");
     let leader = described.leader().await;
     orders.wait_cell("ISR", "3/3").await;
     let row = orders.row().await.unwrap();
@@ -77,10 +75,8 @@ async fn a_topic_that_somebody_deleted_behind_its_object_is_made_again() {
         Duration::from_secs(60),
         async || {
             let now = object.get().await?;
-            let (id, ready) = (
-                at(&now, "/status/topicId"),
-                object.condition("Ready").await?,
-            );
+            let id = at(&now, "/status/topicId");
+            let ready = object.condition("Ready").await?;
             let anew = id != at(&before, "/status/topicId") && !id.is_null();
             if anew && ready["status"] == "True" {
                 Ok(())
@@ -107,7 +103,9 @@ async fn a_topic_that_somebody_deleted_behind_its_object_is_made_again() {
 async fn of_two_objects_for_one_topic_the_older_owns_it_and_the_younger_follows_when_it_goes() {
     let held = release().await;
     let namespace = &held.release.namespace;
-    let (first, second, shared) = (unique("first"), unique("second"), unique("shared"));
+    let first = unique("first");
+    let second = unique("second");
+    let shared = unique("shared");
     let spec = json!({"topicName": shared, "deletionPolicy": "Retain"});
     let older = TopicObject::ready(namespace, &first, &spec).await;
     namespace.apply(&object(&second, &spec)).await.unwrap();
@@ -132,7 +130,8 @@ async fn of_two_objects_for_one_topic_the_older_owns_it_and_the_younger_follows_
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn a_deleted_object_takes_its_topic_along_or_not_as_its_policy_says() {
     let held = release().await;
-    let (release, namespace) = (&held.release, &held.release.namespace);
+    let release = &held.release;
+    let namespace = &held.release.namespace;
     for (policy, kept) in [
         ("Delete", false),
         ("Retain", true),

@@ -59,10 +59,8 @@ async fn account(release: &Installed, name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones() {
-    let (release, cluster) = (
-        Installed::new("keys", Tool::Kubectl, "auth.mode=on").await,
-        cluster().await,
-    );
+    let release = Installed::new("keys", Tool::Kubectl, "auth.mode=on").await;
+    let cluster = cluster().await;
     let _operator = release.operator(&cluster, &[]).await;
     let token = account(&release, "worker").await;
     until(&cluster, "the token is accepted", &token, 200).await;
@@ -100,15 +98,11 @@ async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn deleting_an_account_revokes_its_tokens_also_while_the_operator_is_down() {
-    let (release, cluster) = (
-        Installed::new("revoked", Tool::Kubectl, "auth.mode=on").await,
-        cluster().await,
-    );
+    let release = Installed::new("revoked", Tool::Kubectl, "auth.mode=on").await;
+    let cluster = cluster().await;
     let operator = release.operator(&cluster, &[]).await;
-    let (first, unnoticed) = (
-        account(&release, "worker").await,
-        account(&release, "other").await,
-    );
+    let first = account(&release, "worker").await;
+    let unnoticed = account(&release, "other").await;
     until(&cluster, "the token is accepted", &first, 200).await;
     release
         .kubectl("delete serviceaccount worker")

@@ -57,10 +57,8 @@ impl Installed {
 
     /// Installs or upgrades the release with the default values and these settings.
     pub(crate) async fn upgrade(&self, settings: &str) -> anyhow::Result<String> {
-        let (chart, common) = (
-            checkout("charts/pubsub"),
-            "crds.install=false,auth.existingSecret=secret",
-        );
+        let chart = checkout("charts/pubsub");
+        let common = "crds.install=false,auth.existingSecret=secret";
         let rest = [
             "pubsub",
             &chart,

@@ -207,7 +207,8 @@ async fn a_topic_that_outlived_the_forced_removal_of_its_crd_keeps_its_records()
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_topic_that_kubectl_prunes_from_the_release_keeps_its_records() {
-    let (cluster, name) = (CLUSTER.get().await, unique("pruned"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("pruned");
     let listed = format!("topics[0].name={name}");
     let release = Installed::new("prune", Tool::KubectlPrune, &listed).await;
     let _operator = release.operator(&cluster, &[]).await;

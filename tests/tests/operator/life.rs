@@ -109,7 +109,8 @@ async fn while_most_brokers_are_down_ready_is_unknown_though_one_answers() {
         .await
         .unwrap();
     space.until("t", "Replicated", "True", "Replicated").await;
-    let (killed, left) = ([1, 2], 3);
+    let killed = [1, 2];
+    let left = 3;
     for id in killed {
         cluster.kill9(id);
     }
@@ -218,14 +219,13 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn what_happens_while_no_operator_runs_is_made_good_afterwards() {
-    let (space, cluster) = (space("away").await, CLUSTER.get().await);
+    let space = space("away").await;
+    let cluster = CLUSTER.get().await;
     let mut operator = Operator::of(&space, "operator-0", &cluster, &[]);
-    let (changed, deleted, drifted, fresh) = (
-        unique("changed"),
-        unique("deleted"),
-        unique("drifted"),
-        unique("fresh"),
-    );
+    let changed = unique("changed");
+    let deleted = unique("deleted");
+    let drifted = unique("drifted");
+    let fresh = unique("fresh");
     for (name, topic) in [
         ("changed", &changed),
         ("deleted", &deleted),
@@ -279,7 +279,8 @@ async fn what_happens_while_no_operator_runs_is_made_good_afterwards() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn of_two_operators_one_acts_and_the_other_takes_over() {
-    let (space, cluster) = (space("lease").await, CLUSTER.get().await);
+    let space = space("lease").await;
+    let cluster = CLUSTER.get().await;
     let settings = [("PUBSUB_LEASE_SECONDS", "5")];
     let first = Operator::of(&space, "operator-a", &cluster, &settings);
     held_by(&space, "operator-a").await;
@@ -333,7 +334,8 @@ async fn of_two_operators_one_acts_and_the_other_takes_over() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_operator_that_is_frozen_for_longer_than_its_lease_does_not_act_on() {
-    let (space, cluster) = (space("frozen").await, CLUSTER.get().await);
+    let space = space("frozen").await;
+    let cluster = CLUSTER.get().await;
     let settings = [("PUBSUB_LEASE_SECONDS", "4")];
     let mut first = Operator::of(&space, "operator-a", &cluster, &settings);
     held_by(&space, "operator-a").await;
@@ -377,7 +379,8 @@ async fn an_operator_that_is_frozen_for_longer_than_its_lease_does_not_act_on() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn release_takes_the_finalizers_off_while_an_operator_runs() {
-    let (space, cluster) = (space("release").await, CLUSTER.get().await);
+    let space = space("release").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("release");
     space
@@ -405,11 +408,9 @@ async fn release_takes_the_finalizers_off_while_an_operator_runs() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
-    let (home, other, cluster) = (
-        space("ending").await,
-        space("elsewhere").await,
-        CLUSTER.get().await,
-    );
+    let home = space("ending").await;
+    let other = space("elsewhere").await;
+    let cluster = CLUSTER.get().await;
     let watched = format!("{},{}", home.name, other.name);
     let mut operator = Operator::of(
         &home,
@@ -448,7 +449,8 @@ async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_operator_that_is_installed_later_does_not_wait_for_a_release_that_is_over() {
-    let (space, cluster) = (space("again").await, CLUSTER.get().await);
+    let space = space("again").await;
+    let cluster = CLUSTER.get().await;
     space
         .apply("t", &json!({"topicName": unique("again")}))
         .await

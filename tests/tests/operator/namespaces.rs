@@ -12,11 +12,9 @@ use serde_json::{Value, json};
 /// Starts an operator in its own namespace, which watches the namespaces of two teams. If `adopts`
 /// is set, the second team may adopt unmanaged topics.
 async fn teams(cluster: &Cluster, adopts: bool) -> (Operator, Space, Space) {
-    let (home, one, other) = (
-        space("home").await,
-        space("team-a").await,
-        space("team-b").await,
-    );
+    let home = space("home").await;
+    let one = space("team-a").await;
+    let other = space("team-b").await;
     let watched = format!("{},{}", one.name, other.name);
     let adopters = if adopts { &other.name } else { &home.name };
     let settings = [
@@ -128,7 +126,8 @@ async fn dead_letters_belong_to_the_namespace_of_their_topic() {
 async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
     let cluster = CLUSTER.get().await;
     let (_operator, one, trusted) = teams(&cluster, true).await;
-    let (topic, second) = (unique("by-hand"), unique("by-hand"));
+    let topic = unique("by-hand");
+    let second = unique("by-hand");
     for name in [&topic, &second] {
         unmanaged(&cluster, name).await;
     }
@@ -163,7 +162,8 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
 async fn the_records_of_a_deleted_topic_are_not_inherited_by_another_namespace() {
     let cluster = CLUSTER.get().await;
     let (_operator, one, other) = teams(&cluster, true).await;
-    let (deleted, retained) = (unique("deleted"), unique("retained"));
+    let deleted = unique("deleted");
+    let retained = unique("retained");
     for (name, topic, policy) in [
         ("deleted", &deleted, "Delete"),
         ("retained", &retained, "Retain"),

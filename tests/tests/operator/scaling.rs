@@ -20,10 +20,8 @@ async fn version(release: &Installed) -> [Value; 2] {
 }
 
 async fn hand_over_and_back(tool: Tool) {
-    let (cluster, four) = (
-        CLUSTER.get().await,
-        "broker.replicaCount=4,broker.podAnnotations.old=yes",
-    );
+    let cluster = CLUSTER.get().await;
+    let four = "broker.replicaCount=4,broker.podAnnotations.old=yes";
     let release = Installed::new("handover", tool, four).await;
     let _operator = release.operator(&cluster, &[]).await;
     let installed = version(&release).await;
@@ -154,10 +152,8 @@ async fn unmanaged_brokers_are_removed_and_added_again_without_a_field_conflict(
 }
 
 pub(crate) async fn bind_claim(release: &Installed, ordinal: u32, class: &str) {
-    let (name, size) = (
-        format!("data-pubsub-broker-{ordinal}"),
-        json!({"storage": "10Gi"}),
-    );
+    let name = format!("data-pubsub-broker-{ordinal}");
+    let size = json!({"storage": "10Gi"});
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": size}});
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec});
     release.create(&claim).await;

@@ -62,14 +62,16 @@ async fn work(cluster: &Cluster, group: &str, topic: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_subscription_brings_its_settings_and_shows_how_far_workers_are() {
-    let (space, cluster) = (space("subscription").await, CLUSTER.get().await);
+    let space = space("subscription").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(
         &space,
         "operator-0",
         &cluster,
         &[("PUBSUB_RESYNC_SECONDS", "1")],
     );
-    let (topic, group) = (unique("orders"), unique("mailers"));
+    let topic = unique("orders");
+    let group = unique("mailers");
     apply(
         &space,
         "mailers",
@@ -188,9 +190,11 @@ async fn a_subscription_brings_its_settings_and_shows_how_far_workers_are() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn of_two_subscriptions_the_older_one_counts_until_it_is_deleted() {
-    let (space, cluster) = (space("rivals").await, CLUSTER.get().await);
+    let space = space("rivals").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
-    let (topic, group) = (unique("orders"), unique("mailers"));
+    let topic = unique("orders");
+    let group = unique("mailers");
     space
         .apply("orders", &json!({"topicName": topic}))
         .await

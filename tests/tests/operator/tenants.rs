@@ -62,11 +62,9 @@ async fn make_tenant(space: &Space, spec: Value) {
 async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
     let (server, cluster) =
         tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
-    let (home, a, b) = (
-        server.namespace("home").await,
-        server.namespace("a").await,
-        server.namespace("b").await,
-    );
+    let home = server.namespace("home").await;
+    let a = server.namespace("a").await;
+    let b = server.namespace("b").await;
     let settings = [
         ("PUBSUB_TENANCY", "true"),
         ("PUBSUB_WATCH", if watches { &a.name } else { "own" }),

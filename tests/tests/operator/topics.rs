@@ -22,7 +22,8 @@ async fn publish(cluster: &pubsub_tests::cluster::Cluster, topic: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_topic_that_is_applied_becomes_ready_and_shows_what_the_brokers_have() {
-    let (space, cluster) = (space("apply").await, CLUSTER.get().await);
+    let space = space("apply").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic_name = unique("orders");
     let spec = json!({"topicName": topic_name, "partitions": 3, "replicationFactor": 3, "retention": {"duration": "7d"}});
@@ -95,14 +96,17 @@ async fn a_topic_that_is_applied_becomes_ready_and_shows_what_the_brokers_have()
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn what_becomes_of_a_topic_is_the_deletion_policys_choice() {
-    let (space, cluster) = (space("deletion").await, CLUSTER.get().await);
+    let space = space("deletion").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(
         &space,
         "operator-0",
         &cluster,
         &[("PUBSUB_RESYNC_SECONDS", "2")],
     );
-    let (delete, keep, empty) = (unique("delete"), unique("keep"), unique("empty"));
+    let delete = unique("delete");
+    let keep = unique("keep");
+    let empty = unique("empty");
     for (name, topic, policy) in [
         ("delete", &delete, "Delete"),
         ("keep", &keep, "Retain"),
@@ -150,7 +154,8 @@ async fn what_becomes_of_a_topic_is_the_deletion_policys_choice() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_empty_topic_goes_with_delete_if_empty() {
-    let (space, cluster) = (space("empty").await, CLUSTER.get().await);
+    let space = space("empty").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("empty");
     space
@@ -169,7 +174,8 @@ async fn an_empty_topic_goes_with_delete_if_empty() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn of_two_objects_the_older_one_has_the_topic_and_the_other_gets_it_afterwards() {
-    let (space, cluster) = (space("conflict").await, CLUSTER.get().await);
+    let space = space("conflict").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("contended");
     space
@@ -233,7 +239,8 @@ async fn of_two_objects_the_older_one_has_the_topic_and_the_other_gets_it_afterw
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_topic_passes_with_its_records_to_the_object_that_waits_for_it() {
-    let (space, cluster) = (space("heir").await, CLUSTER.get().await);
+    let space = space("heir").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("inherited");
     let spec = json!({"topicName": topic, "deletionPolicy": "Delete"});
@@ -276,7 +283,8 @@ async fn a_topic_passes_with_its_records_to_the_object_that_waits_for_it() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_older_object_of_another_operator_does_not_take_the_topic() {
-    let (old, young) = (space("old").await, space("young").await);
+    let old = space("old").await;
+    let young = space("young").await;
     let cluster = CLUSTER.get().await;
     let topic = unique("shared");
     old.apply("t", &json!({"topicName": topic})).await.unwrap();
@@ -308,7 +316,8 @@ async fn an_older_object_of_another_operator_does_not_take_the_topic() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn adding_partitions_to_a_compacted_topic_records_a_warning() {
-    let (space, cluster) = (space("compacted").await, CLUSTER.get().await);
+    let space = space("compacted").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("state");
     for partitions in [1, 2] {
@@ -324,7 +333,8 @@ async fn adding_partitions_to_a_compacted_topic_records_a_warning() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn what_others_change_or_delete_comes_back_with_an_event() {
-    let (space, cluster) = (space("drift").await, CLUSTER.get().await);
+    let space = space("drift").await;
+    let cluster = CLUSTER.get().await;
     let operator = Operator::of(
         &space,
         "operator-0",
@@ -406,14 +416,17 @@ async fn what_others_change_or_delete_comes_back_with_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn topics_that_no_object_owns_are_counted_and_left_alone() {
-    let (space, cluster) = (space("unmanaged").await, CLUSTER.get().await);
+    let space = space("unmanaged").await;
+    let cluster = CLUSTER.get().await;
     let operator = Operator::of(
         &space,
         "operator-0",
         &cluster,
         &[("PUBSUB_RESYNC_SECONDS", "1")],
     );
-    let (own, by_hand, never) = (unique("own"), unique("by-hand"), unique("never"));
+    let own = unique("own");
+    let by_hand = unique("by-hand");
+    let never = unique("never");
     for topic in [&by_hand, &never] {
         ask(
             &cluster,
@@ -468,7 +481,8 @@ async fn topics_that_no_object_owns_are_counted_and_left_alone() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn what_this_cluster_can_not_do_is_a_condition_and_not_an_error() {
-    let (space, cluster) = (space("limits").await, CLUSTER.get().await);
+    let space = space("limits").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let cases = [
         ("sealed", json!({"encryption": "Required"}), "NotSupported"),
@@ -492,7 +506,8 @@ async fn what_this_cluster_can_not_do_is_a_condition_and_not_an_error() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_topic_goes_with_its_object_also_while_a_change_of_it_has_to_wait() {
-    let (space, cluster) = (space("waiting").await, CLUSTER.get().await);
+    let space = space("waiting").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("waiting");
     space
@@ -516,7 +531,8 @@ async fn a_topic_goes_with_its_object_also_while_a_change_of_it_has_to_wait() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn a_paused_topic_is_watched_and_not_changed() {
-    let (space, cluster) = (space("paused").await, CLUSTER.get().await);
+    let space = space("paused").await;
+    let cluster = CLUSTER.get().await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("paused");
     space

@@ -148,11 +148,9 @@ type Needed = Option<(&'static str, &'static str)>;
 fn operations() -> Vec<Operation> {
     let own = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c"});
     let commit = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c", "offset": -1});
-    let (publish, read, manage) = (
-        Some(("publish", "")),
-        Some(("read", "")),
-        Some(("manage", "")),
-    );
+    let publish = Some(("publish", ""));
+    let read = Some(("read", ""));
+    let manage = Some(("manage", ""));
     let all = Some(("read", "*"));
     [
         (
@@ -416,7 +414,8 @@ fn of_administrators() -> Vec<Operation> {
 
 /// The operations of work queues.
 fn of_workers() -> Vec<Operation> {
-    let (read, manage) = (Some(("read", "")), Some(("manage", "")));
+    let read = Some(("read", ""));
+    let manage = Some(("manage", ""));
     vec![
         (
             "POST /take",
@@ -477,10 +476,8 @@ fn of_workers() -> Vec<Operation> {
 
 /// The operations of backups.
 fn of_backups() -> Vec<Operation> {
-    let (import, progress) = (
-        Some(("manage+publish", "")),
-        Some(("manage+publish+read", "")),
-    );
+    let import = Some(("manage+publish", ""));
+    let progress = Some(("manage+publish+read", ""));
     vec![
         (
             "GET /topics/{topic}/export",
@@ -584,7 +581,8 @@ async fn strangers_are_refused(cluster: &Cluster, operations: &[Operation]) {
 }
 
 async fn those_with_other_rights_are_refused(cluster: &Cluster, operations: &[Operation]) {
-    let (nobody, all_but) = (account("shop/nobody"), account("shop/all-but"));
+    let nobody = account("shop/nobody");
+    let all_but = account("shop/all-but");
     for (name, operation, body, needed) in operations {
         let refused = ask(cluster, Some(&nobody), operation, body.as_ref()).await;
         assert_eq!(refused.status, 403, "{operation}: {}", refused.text());
@@ -810,7 +808,8 @@ async fn a_revoked_reader_is_cut_off_and_a_new_token_follows_the_old_one_without
             .collect();
         json!({"tokens": tokens, "topics": ["followed"], "allow": ["read"]})
     };
-    let (old, new) = ("pst_the-old-one", "pst_the-new-one");
+    let old = "pst_the-old-one";
+    let new = "pst_the-new-one";
     let reads = async |token: &'static str| {
         let read = async || {
             let answer = ask(&cluster, Some(token), "GET /topics/followed/records", None).await;
@@ -876,7 +875,8 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
         &json!({"service_accounts": ["shop/web"], "topics": ["t"], "allow": ["publish", "read"]}),
     )
     .await;
-    let (web, other) = (account("shop/web"), account("shop/other"));
+    let web = account("shop/web");
+    let other = account("shop/other");
     let judged = async || {
         for via in cluster.ids() {
             let send = async |token: &str| {
@@ -890,7 +890,8 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
                     )
                     .await
             };
-            let (let_in, refused) = (send(&web).await?, send(&other).await?);
+            let let_in = send(&web).await?;
+            let refused = send(&other).await?;
             anyhow::ensure!(
                 (let_in.status, refused.status) == (200, 403),
                 "{} {}",
@@ -940,7 +941,8 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     );
     let topic = Topic::create(&cluster, 1, "signed", "rf=3&wait=ready").await;
     let stop = Arc::new(AtomicBool::new(false));
-    let (client, name) = (Client::new(&cluster.urls()).unwrap(), topic.name.clone());
+    let client = Client::new(&cluster.urls()).unwrap();
+    let name = topic.name.clone();
     let (progress, mut acknowledged) = tokio::sync::watch::channel(0);
     let publishing = tokio::spawn({
         let stop = stop.clone();

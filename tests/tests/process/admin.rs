@@ -130,10 +130,8 @@ async fn changes_of_different_settings_at_once_do_not_undo_each_other() {
     let topic = Topic::create(&cluster, 1, "at-once", "rf=2").await;
     let path = format!("/{}", topic.name);
     for round in 1..=10 {
-        let (one, two) = (
-            json!({"retention_ms": 1_000 + round}),
-            json!({"retention_bytes": 2_000 + round}),
-        );
+        let one = json!({"retention_ms": 1_000 + round});
+        let two = json!({"retention_bytes": 2_000 + round});
         let both = tokio::join!(
             ask(&cluster, 1, "PATCH", &path, "", &one),
             ask(&cluster, 2, "PATCH", &path, "", &two)
@@ -448,7 +446,8 @@ async fn a_stream_of_events_goes_on_with_its_last_id_and_tells_when_it_can_not()
     let topic = Topic::create(&cluster, 3, "live", "rf=1").await;
     read_until(&mut live, &mut text, &["event: topic_created", &topic.name]).await;
     drop(live);
-    let (mut again, mut seen) = (open(&cluster, 1, &last).await, String::new());
+    let mut again = open(&cluster, 1, &last).await;
+    let mut seen = String::new();
     read_until(
         &mut again,
         &mut seen,
@@ -456,7 +455,8 @@ async fn a_stream_of_events_goes_on_with_its_last_id_and_tells_when_it_can_not()
     )
     .await;
     assert!(!seen.contains("event: reset"), "{seen}");
-    let (mut elsewhere, mut other) = (open(&cluster, 2, &last).await, String::new());
+    let mut elsewhere = open(&cluster, 2, &last).await;
+    let mut other = String::new();
     read_until(
         &mut elsewhere,
         &mut other,
@@ -497,7 +497,9 @@ async fn streams_of_events_have_a_bound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_of_one_request_are_created_or_refused_each_by_itself() {
     let cluster = CLUSTER.get().await;
-    let (one, two, held) = (unique("batch"), unique("batch"), unique("batch"));
+    let one = unique("batch");
+    let two = unique("batch");
+    let held = unique("batch");
     let of = |uid: &str| json!({"name": held, "rf": 1, "owner": {"uid": uid}});
     ask(&cluster, 1, "POST", "", "", &of("one"))
         .await

@@ -44,10 +44,8 @@ async fn output(command: &mut Command) -> Output {
 
 #[track_caller]
 fn done(output: &Output) -> Value {
-    let (out, err) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{}\nstdout: {out}\nstderr: {err}",
@@ -88,7 +86,8 @@ async fn call(cluster: &Cluster, operation: &str, body: Value) -> Value {
 
 /// Returns a partition as HTTP readers see it.
 async fn records(cluster: &Cluster, topic: &str, partition: u32) -> Vec<Value> {
-    let (mut all, mut from) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut from = 0;
     loop {
         let path = format!(
             "GET /topics/{topic}/records?partition={partition}&from={from}&max_records=1000"
@@ -174,10 +173,8 @@ async fn save(dir: &Path) -> Source {
     let filter = json!([{"equals": "key-7"}]);
     let settings =
         json!({"topic": several.name, "from": "latest", "filter": filter, "dead_letters": "all"});
-    let (url, settings) = (
-        format!("{}/groups/workers", cluster.url(1)),
-        Content::json(settings.to_string()),
-    );
+    let url = format!("{}/groups/workers", cluster.url(1));
+    let settings = Content::json(settings.to_string());
     Http::new()
         .try_send("PATCH", &url, settings, Duration::from_secs(20))
         .await

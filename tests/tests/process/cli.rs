@@ -52,7 +52,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[track_caller]
 fn assert_success(output: &Output) {
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     let start: String = out.chars().take(500).collect();
     assert!(
         output.status.success(),
@@ -312,7 +313,8 @@ async fn a_second_worker_waits_as_a_spare_and_takes_over_when_the_first_leaves()
             None,
             "the first one printed nothing more"
         );
-        (first, out) = (second, next);
+        first = second;
+        out = next;
     }
 }
 
@@ -373,7 +375,8 @@ async fn workers_of_one_line_share_the_records() {
         .unwrap()
         .expect(200);
     let mut seen = BTreeSet::new();
-    let (mut by_one, mut by_other) = (0, 0);
+    let mut by_one = 0;
+    let mut by_other = 0;
     while seen.len() < 1_000 {
         let (line, count) = tokio::select! {
             line = one.next_line() => (line, &mut by_one),
@@ -544,7 +547,8 @@ fn forge(data: &Path, value: &str, forged: &str) {
     let forged = builder
         .build(batch.base_offset(), batch.leader_epoch(), timestamp)
         .unwrap();
-    let (crc, bytes) = (i64::from(forged.checksum()), forged.bytes().to_vec());
+    let crc = i64::from(forged.checksum());
+    let bytes = forged.bytes().to_vec();
     let changed = database.execute(
         "UPDATE head_0 SET data = ?1, crc = ?2 WHERE id = ?3",
         rusqlite::params![bytes, crc, id],
@@ -803,10 +807,8 @@ async fn a_broker_is_let_go_once_the_others_can_do_without_it() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let leave = async |id: u32, within: &str| {
         let place = cluster.place(id);
-        let (broker, peer) = (
-            format!("http://{}", place.http),
-            format!("http://{}", place.peer),
-        );
+        let broker = format!("http://{}", place.http);
+        let peer = format!("http://{}", place.peer);
         let arguments = [
             "cluster", "leave", "--broker", &broker, "--peer", &peer, "--within", within,
         ];
@@ -863,7 +865,8 @@ async fn a_broker_is_let_go_once_the_others_can_do_without_it() {
 async fn topics_of_a_file_are_created_guarded_and_followed_by_what_happens_to_them() {
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
-    let (one, two) = (unique("one"), unique("two"));
+    let one = unique("one");
+    let two = unique("two");
     let mut follow = pubsub(
         &cluster,
         &[

@@ -113,7 +113,8 @@ async fn after_ctrl_c_running_commands_finish_and_the_next_worker_has_all_others
     topic
         .publish_many(1, (0..40).map(|number| Value::from(number.to_string())))
         .await;
-    let (group, directory) = (unique("g"), cluster.dir().join(unique("done")));
+    let group = unique("g");
+    let directory = cluster.dir().join(unique("done"));
     std::fs::create_dir_all(&directory).unwrap();
     // The command waits for the file `go`, so that it exits only after its worker was interrupted.
     let script = r#"echo begun; until [ -e "$0/go" ]; do sleep 0.05; done; : > "$0/$(cat)""#;
@@ -265,10 +266,8 @@ async fn settings_of_a_group_are_changed_and_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn control_characters_from_other_users_are_printed_escaped() {
     let cluster = CLUSTER.get().await;
-    let (topic, group) = (
-        Topic::create(&cluster, 1, "escapes", "rf=3").await,
-        unique("g"),
-    );
+    let topic = Topic::create(&cluster, 1, "escapes", "rf=3").await;
+    let group = unique("g");
     let filter = "key=a\u{1b}[2J\u{9b}0m\nb";
     assert_success(
         &run(

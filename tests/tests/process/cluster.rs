@@ -23,7 +23,8 @@ fn storage_key(byte: u8) -> String {
 
 /// Returns the layout for a broker that is not a member of the cluster.
 fn stranger(cluster: &Cluster, id: u32, data: &Path) -> BrokerLayout {
-    let (http, peer) = (ports::free(), ports::free());
+    let http = ports::free();
+    let peer = ports::free();
     BrokerLayout {
         id,
         http,
@@ -136,11 +137,9 @@ async fn use_forwarded_operations(cluster: &Cluster, via: u32, name: &str) {
             .unwrap()
             .expect(status)
     };
-    let (other, topic, none) = (
-        cluster.others(via)[0],
-        format!("/admin/topics/{name}"),
-        Value::Null,
-    );
+    let other = cluster.others(via)[0];
+    let topic = format!("/admin/topics/{name}");
+    let none = Value::Null;
     let owner = json!({"kind": "Topic", "namespace": "shop", "name": name, "uid": "a&b"});
     for created in [true, false] {
         let request = json!({"name": name, "rf": 1, "owner_id": other, "owner": owner});
@@ -245,7 +244,8 @@ async fn a_hundred_thousand_records_come_back_in_order_from_every_broker() {
     }
     eprintln!("100000 records published in {:?}", start.elapsed());
     for id in cluster.ids() {
-        let (mut next, start) = (0_u64, Instant::now());
+        let mut next = 0_u64;
+        let start = Instant::now();
         while next < 100_000 {
             let query = format!("from_offset={next}&max_records=1000&timeout_ms=5000");
             let answer = topic.poll(id, &query).await.unwrap().expect(200);

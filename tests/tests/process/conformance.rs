@@ -493,7 +493,8 @@ async fn a_poll_answers_with_the_old_fields_and_the_new_ones() {
 async fn a_lone_consumer_and_an_anonymous_reader_have_their_own_positions() {
     let (_cluster, topic) = topic("readers", "rf=3").await;
     topic.publish_many(1, (0..10).map(Value::from)).await;
-    let (http, base) = (Http::new(), CLUSTER.get().await);
+    let http = Http::new();
+    let base = CLUSTER.get().await;
     let commit = json!({"topic": topic.name, "consumer_id": "lonely", "offset": 4});
     let answer = http
         .post_json(&format!("{}/commit", base.url(2)), &commit)
@@ -1118,10 +1119,8 @@ async fn health_openapi_and_the_canonical_prefix_are_served() {
             "admin/leader".to_owned(),
             "metadata".to_owned(),
         ] {
-            let (new, old) = (
-                get(format!("{base}/v1/{route}")).await,
-                get(format!("{base}/{route}")).await,
-            );
+            let new = get(format!("{base}/v1/{route}")).await;
+            let old = get(format!("{base}/{route}")).await;
             assert_eq!((new.status, old.status), (200, 200), "{new} {old}");
         }
     }

@@ -117,7 +117,8 @@ async fn a_body_with_a_wrong_field_or_one_that_nobody_knows_is_refused_by_its_na
     let (cluster, topic) = topic("named-place").await;
     let group = unique("typed");
     topic.commit(1, &group, "c", -1).await.unwrap().expect(200);
-    let (commit, reset) = ("/commit".to_owned(), format!("/groups/{group}/reset"));
+    let commit = "/commit".to_owned();
+    let reset = format!("/groups/{group}/reset");
     let reassign = format!("/admin/topics/{}/reassign", topic.name);
     for (path, body, loc) in [
         (

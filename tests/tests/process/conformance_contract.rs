@@ -231,8 +231,9 @@ async fn described(cluster: &Cluster) -> Vec<Operation> {
         for (method, described) in item.as_object().unwrap() {
             let method = method.to_uppercase();
             if ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&method.as_str()) {
-                let (name, path, described) =
-                    (format!("{method} {path}"), path.clone(), described.clone());
+                let name = format!("{method} {path}");
+                let path = path.clone();
+                let described = described.clone();
                 operations.push(Operation {
                     name,
                     method,
@@ -308,7 +309,8 @@ impl World {
         let single = Topic::create(&cluster, 1, "single", "rf=3").await;
         single.publish(1, "only").await;
         let spare = cluster.others(single.leader().await)[0];
-        let (group, idle) = (unique("read"), unique("idle"));
+        let group = unique("read");
+        let idle = unique("idle");
         single
             .commit(1, &idle, "gone", 0)
             .await
@@ -455,10 +457,8 @@ impl World {
     }
 
     async fn delaying(&self) -> Vec<Case> {
-        let (list, all) = (
-            "GET /topics/{topic}/delayed",
-            "DELETE /topics/{topic}/delayed",
-        );
+        let list = "GET /topics/{topic}/delayed";
+        let all = "DELETE /topics/{topic}/delayed";
         let one = "DELETE /topics/{topic}/delayed/{id}";
         let published = self
             .topic
@@ -488,7 +488,9 @@ impl World {
     }
 
     fn reading(&self) -> Vec<Case> {
-        let (topic, single, group) = (&self.topic.name, &self.single.name, &self.group);
+        let topic = &self.topic.name;
+        let single = &self.single.name;
+        let group = &self.group;
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
         let mut cases = vec![];
         for (operation, path) in [
@@ -608,8 +610,10 @@ impl World {
     }
 
     fn grouping(&self) -> Vec<Case> {
-        let (topic, single, group, idle) =
-            (&self.topic.name, &self.single.name, &self.group, &self.idle);
+        let topic = &self.topic.name;
+        let single = &self.single.name;
+        let group = &self.group;
+        let idle = &self.idle;
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
         let post = |operation, expected, path: &str, body| {
             self.case(operation, expected, path, Some(body))
@@ -621,7 +625,9 @@ impl World {
                 .extend(more.as_object().unwrap().clone());
             body
         };
-        let (subscribe, commit, leave) = ("POST /subscribe", "POST /commit", "POST /unsubscribe");
+        let subscribe = "POST /subscribe";
+        let commit = "POST /commit";
+        let leave = "POST /unsubscribe";
         let reset = "POST /groups/{group}/reset";
         let reset_at = |group: &str| format!("/groups/{group}/reset");
         let mut cases = vec![
@@ -783,7 +789,8 @@ impl World {
     }
 
     fn controlling_jobs(&self) -> Vec<Case> {
-        let (single, group) = (self.single.name.as_str(), self.group.as_str());
+        let single = self.single.name.as_str();
+        let group = self.group.as_str();
         let retry = |expected, group: &str, body| {
             self.case(
                 "POST /groups/{group}/retry",
@@ -796,7 +803,8 @@ impl World {
             let path = operation["GET ".len()..].replace("{group}", group);
             self.case(operation, expected, &format!("{path}?topic={topic}"), None)
         };
-        let (jobs, lag) = ("GET /groups/{group}/jobs", "GET /groups/{group}/lag");
+        let jobs = "GET /groups/{group}/jobs";
+        let lag = "GET /groups/{group}/lag";
         let job = json!({"partition": 9, "offset": 0});
         let pause = Some(json!({"topic": single, "paused": true}));
         let mut cases = vec![
@@ -837,13 +845,17 @@ impl World {
 
     /// The work queue cases. They must run before [`Self::grouping`], which deletes the idle group.
     fn working(&self) -> Vec<Case> {
-        let (topic, single, group, idle) =
-            (&self.topic.name, &self.single.name, &self.group, &self.idle);
+        let topic = &self.topic.name;
+        let single = &self.single.name;
+        let group = &self.group;
+        let idle = &self.idle;
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
         let post = |operation, expected, path: &str, body| {
             self.case(operation, expected, path, Some(body))
         };
-        let (take, ack, set) = ("POST /take", "POST /ack", "PATCH /groups/{group}");
+        let take = "POST /take";
+        let ack = "POST /ack";
+        let set = "PATCH /groups/{group}";
         vec![
             post(take, "BODY_TOO_LARGE", "/take", large.clone()),
             post(ack, "BODY_TOO_LARGE", "/ack", large.clone()),
@@ -939,7 +951,9 @@ impl World {
 
     /// The redrive cases. They must run before [`Self::grouping`], which deletes the idle group.
     fn redriving(&self) -> Vec<Case> {
-        let (single, idle, owned) = (&self.single.name, &self.idle, &self.owned.name);
+        let single = &self.single.name;
+        let idle = &self.idle;
+        let owned = &self.owned.name;
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
         let list = |expected, group: &str, query: &str| {
             let path = format!("/groups/{group}/dead-letters?{query}");
@@ -1009,12 +1023,13 @@ impl World {
     }
 
     fn copying(&self) -> Vec<Case> {
-        let (topic, pair, single) = (&self.topic.name, &self.pair.name, &self.single.name);
-        let (export, import) = ("GET /topics/{topic}/export", "POST /topics/{topic}/import");
-        let (progress, delayed) = (
-            "POST /topics/{topic}/import/progress",
-            "POST /topics/{topic}/import/delayed",
-        );
+        let topic = &self.topic.name;
+        let pair = &self.pair.name;
+        let single = &self.single.name;
+        let export = "GET /topics/{topic}/export";
+        let import = "POST /topics/{topic}/import";
+        let progress = "POST /topics/{topic}/import/progress";
+        let delayed = "POST /topics/{topic}/import/delayed";
         let mut batch = BatchBuilder::new();
         batch.push(None, b"", ValueKind::Json, b"1");
         let batch = STANDARD.encode(batch.build(0, Default::default(), 0).unwrap().bytes());
@@ -1063,16 +1078,16 @@ impl World {
     }
 
     fn topics(&self) -> Vec<Case> {
-        let (topic, owned, made) = (&self.topic.name, &self.owned.name, unique("made"));
+        let topic = &self.topic.name;
+        let owned = &self.owned.name;
+        let made = unique("made");
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
         let send = |operation, expected, rest: &str, body| {
             self.case(operation, expected, rest, Some(body))
         };
-        let (create, alter, remove) = (
-            "POST /admin/topics",
-            "PATCH /admin/topics/{name}",
-            "DELETE /admin/topics/{name}",
-        );
+        let create = "POST /admin/topics";
+        let alter = "PATCH /admin/topics/{name}";
+        let remove = "DELETE /admin/topics/{name}";
         let at = |name: &str| format!("/admin/topics/{name}");
         let large = json!({"name": "x".repeat(BODY_BYTES_MAX)});
         let batch = "POST /admin/topics:batch";
@@ -1157,7 +1172,8 @@ impl World {
     }
 
     fn transacting(&self) -> Vec<Case> {
-        let (list, topic) = ("GET /admin/transactions", self.topic.name.as_str());
+        let list = "GET /admin/transactions";
+        let topic = self.topic.name.as_str();
         let abort = |expected, topic: &str, partition: u32| {
             let place = json!({"topic": topic, "partition": partition, "first_offset": 0});
             self.case(
@@ -1187,18 +1203,14 @@ impl World {
         let name = unique("contract");
         let at = format!("/admin/grants/{name}");
         let tenant = format!("/admin/tenants/{name}");
-        let (get_tenant, put_tenant, remove_tenant) = (
-            "GET /admin/tenants/{name}",
-            "PUT /admin/tenants/{name}",
-            "DELETE /admin/tenants/{name}",
-        );
+        let get_tenant = "GET /admin/tenants/{name}";
+        let put_tenant = "PUT /admin/tenants/{name}";
+        let remove_tenant = "DELETE /admin/tenants/{name}";
         let grant = json!({"service_accounts": ["a/b"], "topics": ["a"], "allow": ["read"]});
         let large = json!({"topics": ["x".repeat(BODY_BYTES_MAX)]});
-        let (put, remove, keys) = (
-            "PUT /admin/grants/{name}",
-            "DELETE /admin/grants/{name}",
-            "PUT /admin/account-keys",
-        );
+        let put = "PUT /admin/grants/{name}";
+        let remove = "DELETE /admin/grants/{name}";
+        let keys = "PUT /admin/account-keys";
         let send = |operation, expected, rest: &str, body| {
             self.case(operation, expected, rest, Some(body))
         };
@@ -1270,19 +1282,21 @@ impl World {
     }
 
     fn placing(&self) -> Vec<Case> {
-        let (topic, single) = (&self.pair.name, &self.single.name);
-        let (follower, stranger) = (self.follower, self.stranger);
-        let (owned, holds, free) = (&self.owned.name, self.owned_follower, self.owned_stranger);
+        let topic = &self.pair.name;
+        let single = &self.single.name;
+        let follower = self.follower;
+        let stranger = self.stranger;
+        let owned = &self.owned.name;
+        let holds = self.owned_follower;
+        let free = self.owned_stranger;
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
         let send = |operation, expected, rest: &str, body| {
             self.case(operation, expected, rest, Some(body))
         };
         let large = json!({"x": "x".repeat(BODY_BYTES_MAX)});
-        let (add, add_on, drop) = (
-            "POST /admin/topics/{name}/replicas",
-            "POST /admin/topics/{name}/replicas/{broker}",
-            "DELETE /admin/topics/{name}/replicas/{broker}",
-        );
+        let add = "POST /admin/topics/{name}/replicas";
+        let add_on = "POST /admin/topics/{name}/replicas/{broker}";
+        let drop = "DELETE /admin/topics/{name}/replicas/{broker}";
         let (reassign, cancel) = (
             "POST /admin/topics/{name}/reassign",
             "DELETE /admin/topics/{name}/reassign",
@@ -1456,10 +1470,8 @@ impl World {
             "POST /admin/brokers/{broker}/drain",
             "DELETE /admin/brokers/{broker}/drain",
         );
-        let (forget, anew) = (
-            "DELETE /admin/brokers/{broker}",
-            "POST /admin/brokers/{broker}/found-anew",
-        );
+        let forget = "DELETE /admin/brokers/{broker}";
+        let anew = "POST /admin/brokers/{broker}/found-anew";
         vec![
             case(forget, "200", "/admin/brokers/99"),
             case(forget, "CONFLICT", "/admin/brokers/1"),
@@ -1946,13 +1958,11 @@ async fn answers_say_who_gave_them_to_which_request_on_every_route() {
         if operation.method != "GET" {
             continue;
         }
-        let (head, get) = (
-            Http::new()
-                .send("HEAD", &url, Content::default())
-                .await
-                .unwrap(),
-            Http::new().open(&url, "*/*").await.unwrap(),
-        );
+        let head = Http::new()
+            .send("HEAD", &url, Content::default())
+            .await
+            .unwrap();
+        let get = Http::new().open(&url, "*/*").await.unwrap();
         assert_eq!(
             (head.status, head.body.len()),
             (get.status().as_u16(), 0),

@@ -315,11 +315,10 @@ async fn seed_bug_19_two_processes_same_id_never_both_serve() {
     let topic = Topic::create(&cluster, 1, "twins", "rf=3&owner_id=2").await;
     topic.publish_many(1, (0..20).map(Value::from)).await;
     let mut twin = cluster.place(2);
-    (twin.http, twin.peer) = (ports::free(), ports::free());
-    (twin.api_base, twin.peer_base) = (
-        format!("http://{}", twin.http),
-        format!("http://{}", twin.peer),
-    );
+    twin.http = ports::free();
+    twin.peer = ports::free();
+    twin.api_base = format!("http://{}", twin.http);
+    twin.peer_base = format!("http://{}", twin.peer);
     twin.data = cluster.dir().join("twin");
     twin.log = cluster.dir().join("twin.log");
     let process = cluster.start_process(&twin, &cluster.broker_environment(&twin));
@@ -331,7 +330,8 @@ async fn seed_bug_19_two_processes_same_id_never_both_serve() {
             .await;
         answer.is_ok_and(|answer| answer.status == 200)
     };
-    let (old, new) = (cluster.url(2), twin.api_base.clone());
+    let old = cluster.url(2);
+    let new = twin.api_base.clone();
     let start = Instant::now();
     let mut both_since = None;
     while start.elapsed() < scaled(Duration::from_secs(8)) {
@@ -678,7 +678,8 @@ async fn seed_bug_29_a_broker_whose_election_port_is_taken_does_not_start() {
         let port = holder.local_addr().unwrap().port().to_string();
         let mut place = cluster.place(1);
         place.id = 9;
-        (place.http, place.peer) = (ports::free(), ports::free());
+        place.http = ports::free();
+        place.peer = ports::free();
         place.data = cluster.dir().join(unique("taken"));
         place.log = cluster.dir().join(unique("taken")).with_extension("log");
         let mut variables = cluster.broker_environment(&place);

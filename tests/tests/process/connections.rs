@@ -67,7 +67,8 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
         ..Settings::default()
     };
     let cluster = Arc::new(Cluster::ready(settings).await);
-    let (place, probes) = (cluster.place(1), ports::free());
+    let place = cluster.place(1);
+    let probes = ports::free();
     cluster.set_environment(
         1,
         &[

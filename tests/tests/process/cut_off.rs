@@ -89,7 +89,9 @@ async fn assert_kafka_clients_are_turned_away(cluster: &Cluster, topic: &str, id
 async fn a_cut_off_leader_returns_its_records_but_tells_no_reader_that_there_are_no_more() {
     let _alone = alone().await;
     let (cluster, topic, id) = start(false).await;
-    let (http, url, name) = (Http::new(), cluster.url(id), &topic.name);
+    let http = Http::new();
+    let url = cluster.url(id);
+    let name = &topic.name;
     let mut stream = EventStream::open(&topic.url(id, "stream?from=earliest"), "")
         .await
         .unwrap();
@@ -137,7 +139,8 @@ async fn a_cut_off_leader_returns_its_records_but_tells_no_reader_that_there_are
 async fn a_cut_off_broker_is_unready_only_while_discovery_shows_that_the_others_serve() {
     let turn = alone().await;
     let (cluster, topic, id) = start(true).await;
-    let (others, readyz) = (cluster.others(id), format!("{}/readyz", cluster.url(id)));
+    let others = cluster.others(id);
+    let readyz = format!("{}/readyz", cluster.url(id));
 
     let mut subscribe = Command::new(binary("pubsub"));
     subscribe

@@ -249,7 +249,8 @@ async fn two_replicas_find_their_corrupt_pages_without_a_reader_and_repair_each_
 async fn a_single_replica_names_its_corruption() {
     let _alone = alone().await;
     let cluster = start(1, &[FAST_SCRUBBER]).await;
-    let ((topic, _), data) = (orders(&cluster).await, cluster.place(1).data);
+    let (topic, _) = orders(&cluster).await;
+    let data = cluster.place(1).data;
 
     zero_page(&data, "order-150");
     await_metric(&cluster, 1, "corrupt_replicas", |count| count == 1).await;

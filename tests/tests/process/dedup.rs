@@ -336,10 +336,8 @@ async fn a_delayed_publish_is_stored_once_and_its_repeat_has_the_first_id_and_ti
 async fn the_rust_client_gets_the_id_of_a_delayed_publish_with_its_own_or_a_generated_key() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "client", "rf=1").await;
-    let (due, records) = (
-        Due::After(Duration::from_secs(600)),
-        [NewRecord::text("a reminder")],
-    );
+    let due = Due::After(Duration::from_secs(600));
+    let records = [NewRecord::text("a reminder")];
     let producer = Client::new(&cluster.urls())
         .unwrap()
         .producer(&topic.name)
@@ -376,7 +374,8 @@ async fn invalid_keys_and_producer_ids_are_refused() {
         epoch: 0,
         first_sequence: 0,
     }));
-    let (long, twice) = ("x".repeat(256), value.clone().with("Idempotency-Key", "b"));
+    let long = "x".repeat(256);
+    let twice = value.clone().with("Idempotency-Key", "b");
     let cases = [
         ("", &value),
         ("a b", &value),
@@ -438,7 +437,8 @@ async fn a_key_can_be_used_again_after_the_topics_window() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_publishes_once_and_a_backup_keeps_the_window() {
-    let (cluster, name) = (CLUSTER.get().await, unique("cli"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("cli");
     let succeeds = async |arguments: &[&str]| {
         let done = pubsub(&cluster, arguments).await;
         assert!(done.status.success(), "{arguments:?}: {done:?}");

@@ -13,7 +13,8 @@ async fn an_unsigned_registration_is_refused_and_the_list_stays_as_it_was() {
         brokers: 0,
         ..Settings::default()
     });
-    let (http, base) = (Http::new(), cluster.discovery_url());
+    let http = Http::new();
+    let base = cluster.discovery_url();
     eventually("discovery answers", Duration::from_secs(10), async || {
         let answer = http.get(&format!("{base}/readyz")).await?;
         if answer.status == 200 {

@@ -75,7 +75,8 @@ async fn nothing_acknowledged_is_lost_when_a_follower_is_killed() {
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
     let follower = async |topic: &Topic| {
-        let (leader, controller) = (topic.leader().await, cluster.controller().await.0);
+        let leader = topic.leader().await;
+        let controller = cluster.controller().await.0;
         let others = cluster.others(leader);
         others
             .iter()
@@ -114,7 +115,8 @@ async fn create_somehow(cluster: &Cluster, through: &[u32], name: &str) -> BTree
         "a topic can be created",
         Duration::from_secs(20),
         async || {
-            let (mut created, mut refused) = (BTreeSet::new(), Vec::new());
+            let mut created = BTreeSet::new();
+            let mut refused = Vec::new();
             for id in through {
                 let name = unique(name);
                 let url = format!("{}/admin/topics?name={name}&rf=2", cluster.url(*id));
@@ -315,7 +317,8 @@ async fn a_record_for_a_topic_that_was_made_anew_never_goes_into_the_deleted_one
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
     let others = cluster.others(cluster.controller().await.0);
-    let (leader, via) = (others[0], others[1]);
+    let leader = others[0];
+    let via = others[1];
     let topic = Topic::create(&cluster, via, "anew", &format!("rf=1&owner_id={leader}")).await;
     topic.publish(via, "of the deleted topic").await;
     made_anew_unnoticed(&cluster, &topic.name, via, leader).await;
@@ -649,7 +652,8 @@ async fn timed_publish(topic: &Topic, via: u32, value: &str) -> Duration {
 /// broker would delay all.
 fn assert_quick(mut taken: Vec<Duration>) {
     taken.sort();
-    let (median, most) = (taken[taken.len() / 2], taken[taken.len() - 1]);
+    let median = taken[taken.len() / 2];
+    let most = taken[taken.len() - 1];
     let quick =
         median < scaled(Duration::from_millis(500)) && most < scaled(Duration::from_secs(2));
     assert!(quick, "publishes took {median:?}, up to {most:?}");
@@ -660,7 +664,8 @@ async fn seed_bug_10_one_hung_follower_does_not_slow_publishes_for_as_long_as_it
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
     let topic = Topic::create(&cluster, 1, "hung-follower", "rf=3").await;
-    let (leader, controller) = (topic.leader().await, cluster.controller().await.0);
+    let leader = topic.leader().await;
+    let controller = cluster.controller().await.0;
     let others = cluster.others(leader);
     let hung = others
         .iter()
@@ -750,7 +755,8 @@ async fn seed_bug_12_a_hung_leader_is_replaced_and_a_publish_given_up_on_is_not_
     assert_eq!(topic.publish(leader, "first").await, 0);
     cluster.sigstop(leader);
     let start = Instant::now();
-    let (direct, http) = (topic.url(leader, "publish"), Http::new());
+    let direct = topic.url(leader, "publish");
+    let http = Http::new();
     let given_up = http
         .try_send(
             "POST",
@@ -824,7 +830,8 @@ async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has
     // Send the request while the old leader is still paused, so that it arrives before any message
     // about the new leader.
     let asked = tokio::spawn({
-        let (topic, content) = (topic.clone(), sent(1, 3));
+        let topic = topic.clone();
+        let content = sent(1, 3);
         async move { topic.post(leader, "", content).await }
     });
     fault_lasts(Duration::from_millis(300)).await;

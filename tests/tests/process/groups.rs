@@ -76,10 +76,8 @@ impl Consumer {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let (out, err) = (
-            lines(child.stdout.take().unwrap()),
-            lines(child.stderr.take().unwrap()),
-        );
+        let out = lines(child.stdout.take().unwrap());
+        let err = lines(child.stderr.take().unwrap());
         Self {
             child,
             out,
@@ -314,7 +312,8 @@ async fn unavailable_partitions_do_not_hold_up_the_others_of_a_consumer() {
     group.wait_shares(1, &[("one", 120)], TAKEN_OVER).await;
     let via = topic.leader().await;
     cluster.kill9(cluster.others(via)[0]);
-    let (killed, mut round) = (Instant::now(), 0);
+    let killed = Instant::now();
+    let mut round = 0;
     while killed.elapsed() < OUTAGE {
         round += 1;
         wait_seen(
@@ -513,7 +512,8 @@ async fn the_log_of_groups_is_cut_and_gives_everything_back() {
     };
     let work = LocalSet::new();
     for group in &groups {
-        let (topic, group) = (topic.name.clone(), group.name.clone());
+        let topic = topic.name.clone();
+        let group = group.name.clone();
         work.spawn_local(commit_up_to(cluster.urls(), topic, group, COMMITS));
     }
     let loss = async {

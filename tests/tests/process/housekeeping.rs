@@ -25,10 +25,8 @@ async fn cluster_with(name: &str, value: &str) -> Arc<Cluster> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_group_expires_and_work_queues_stay() {
     let cluster = cluster_with("PUBSUB_GROUP_EXPIRY", "2s").await;
-    let (topic, http) = (
-        Topic::create(&cluster, 1, "orders", "rf=3").await,
-        Http::new(),
-    );
+    let topic = Topic::create(&cluster, 1, "orders", "rf=3").await;
+    let http = Http::new();
     let url = |group: &str| format!("{}/groups/{group}", cluster.url(2));
     topic.publish(1, "a").await;
     let settings = Content::json(json!({"topic": topic.name, "max_attempts": 3}).to_string());

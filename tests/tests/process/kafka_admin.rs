@@ -104,7 +104,8 @@ async fn call<T>(
         .await
         .unwrap();
     let mut from = Reader::new(&response, true);
-    let (_throttle_ms, result) = (from.i32().unwrap(), read(&mut from).unwrap());
+    let _throttle_ms = from.i32().unwrap();
+    let result = read(&mut from).unwrap();
     assert_eq!(
         (from.tags(), from.i8()),
         (Ok(()), Err(Malformed)),
@@ -140,7 +141,8 @@ fn of_partitions<'a, T>(
 
 /// Reads an error code and its message, and checks that the message is present only for an error.
 fn code(from: &mut Reader<'_>) -> Result<i16, Malformed> {
-    let (code, message) = (from.i16()?, from.nullable_string()?);
+    let code = from.i16()?;
+    let message = from.nullable_string()?;
     assert_eq!(code != 0, message.is_some(), "{code}: {message:?}");
     Ok(code)
 }

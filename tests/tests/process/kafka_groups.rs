@@ -93,7 +93,8 @@ impl Member {
         let mut from = Reader::new(&response, false);
         assert_eq!(from.i16(), Ok(0));
         self.generation = from.i32().unwrap();
-        let (protocol, _leader) = (from.string().unwrap(), from.string());
+        let protocol = from.string().unwrap();
+        let _leader = from.string();
         assert_eq!(protocol, assignor);
         self.id = from.string().unwrap().to_owned();
         from.list(|from| Ok((from.string()?.to_owned(), from.bytes()?).0))
@@ -186,7 +187,8 @@ impl Member {
 async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordinator_is_killed() {
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(settings()).await);
-    let (topic, group) = (topic(&cluster).await, "assigning");
+    let topic = topic(&cluster).await;
+    let group = "assigning";
     let partition =
         partition_of(&pubsub_core::ids::Reader::Group(group.try_into().unwrap())) as usize;
     let groups = Topic::named(&cluster, "__groups");
@@ -194,11 +196,10 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
     let leader = &get(&cluster, 1, "admin/topics/__groups").await.unwrap()["partitions"][partition]
         ["leader"];
     let coordinator = u32::try_from(leader.as_u64().unwrap()).unwrap();
-    let (name, others) = (topic.name.as_str(), cluster.others(coordinator));
-    let (mut first, mut second) = (
-        Member::at(&cluster, others[0], group).await,
-        Member::at(&cluster, others[1], group).await,
-    );
+    let name = topic.name.as_str();
+    let others = cluster.others(coordinator);
+    let mut first = Member::at(&cluster, others[0], group).await;
+    let mut second = Member::at(&cluster, others[1], group).await;
 
     let members = first.join("stream", name).await;
     assert_eq!(first.sync(name, &members).await, [0]);
@@ -262,10 +263,8 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
 async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
     let cluster = CLUSTER.get().await;
     topic(&cluster).await;
-    let (name, mut member) = (
-        unique("later"),
-        Member::at(&cluster, 2, &unique("early")).await,
-    );
+    let name = unique("later");
+    let mut member = Member::at(&cluster, 2, &unique("early")).await;
     member.join("range", &name).await;
     assert!(member.sync(&name, &[]).await.is_empty());
     member.await_heartbeat(0).await;
@@ -302,10 +301,14 @@ async fn heartbeat(
     });
     let response = response.await.unwrap();
     let mut from = Reader::new(&response, true);
-    let (_throttle, code, message) = (from.i32(), from.i16().unwrap(), from.nullable_string());
+    let _throttle = from.i32();
+    let code = from.i16().unwrap();
+    let message = from.nullable_string();
     assert_eq!(code, 0, "{message:?}");
-    let (_member, epoch, _interval, _present) =
-        (from.string(), from.i32().unwrap(), from.i32(), from.i8());
+    let _member = from.string();
+    let epoch = from.i32().unwrap();
+    let _interval = from.i32();
+    let _present = from.i8();
     let topics = from.list(|from| {
         let topic = (from.uuid()?, from.list(Reader::i32)?.unwrap());
         from.tags().map(|()| topic)
@@ -316,7 +319,8 @@ async fn heartbeat(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_shares_a_group_with_http_and_may_change_brokers() {
     let cluster = CLUSTER.get().await;
-    let (topic, group) = (topic(&cluster).await, unique("mixed"));
+    let topic = topic(&cluster).await;
+    let group = unique("mixed");
     let pattern = format!("{}|other", topic.name);
     let (epoch, all) = heartbeat(
         &mut connect(&cluster, 1).await,

@@ -129,7 +129,8 @@ async fn produce_at(kafka: &mut Connection, topic: &Topic, timestamps: &[i64]) {
 async fn with_external_port() -> (Arc<Cluster>, Topic, SocketAddr) {
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let topic = Topic::create(&cluster, 1, "external", "rf=1").await;
-    let (other, address) = (cluster.others(topic.leader().await)[0], ports::free());
+    let other = cluster.others(topic.leader().await)[0];
+    let address = ports::free();
     cluster.set_environment(
         other,
         &[("PUBSUB_KAFKA_OUTSIDE_PORT", &address.port().to_string())],
@@ -165,10 +166,8 @@ async fn every_version_of_api_versions_lists_the_same_apis() {
                 }
             },
             |from| {
-                let (code, apis) = (
-                    from.i16()?,
-                    read_list(from, |from| Ok((from.i16()?, from.i32()?)))?,
-                );
+                let code = from.i16()?;
+                let apis = read_list(from, |from| Ok((from.i16()?, from.i32()?)))?;
                 let _throttle_ms = (v >= 1).then(|| from.i32());
                 Ok((code, apis.len()))
             },

@@ -75,8 +75,10 @@ struct Configs(BTreeMap<String, (String, i8)>);
 impl Configs {
     /// Reads the fields that CreateTopics and DescribeConfigs have in common.
     fn read_one(&mut self, from: &mut Reader<'_>) -> Result<(), Malformed> {
-        let (name, value, _read_only, source) =
-            (from.string()?, from.string()?, from.i8()?, from.i8()?);
+        let name = from.string()?;
+        let value = from.string()?;
+        let _read_only = from.i8()?;
+        let source = from.i8()?;
         self.0.insert(name.to_owned(), (value.to_owned(), source));
         from.i8().map(drop)
     }
@@ -113,9 +115,12 @@ impl Admin {
             to.i32(30_000).i8(topic.validate_only.into()).tags()
         });
         only(&response.await.unwrap(), |from| {
-            let (_name, id, code) = (from.string()?, from.uuid()?, from.i16()?);
+            let _name = from.string()?;
+            let id = from.uuid()?;
+            let code = from.i16()?;
             let message = from.nullable_string()?.unwrap_or_default().to_owned();
-            let (shape, mut configs) = ((from.i32()?, from.i16()?), Configs::default());
+            let shape = (from.i32()?, from.i16()?);
+            let mut configs = Configs::default();
             from.list(|from| configs.read_one(from).and_then(|()| from.tags()))?;
             Ok(Created {
                 id,
@@ -140,7 +145,8 @@ impl Admin {
             to.i8(1).i8(0).tags()
         });
         only(&response.await.unwrap(), |from| {
-            let (code, mut configs) = (read_result(from)?, Configs::default());
+            let code = read_result(from)?;
+            let mut configs = Configs::default();
             let types = from.list(|from| {
                 configs.read_one(from)?;
                 from.list(|from| Ok((from.string()?, from.string()?, from.i8()?, from.tags()?)))?;

@@ -65,7 +65,8 @@ async fn records_in_all_partitions_and_offsets_are_committed_or_aborted_together
     let cluster = CLUSTER.get().await;
     for version in VERSIONS {
         let (name, mut producer) = start(&cluster, version).await;
-        let (mut visible, mut offset) = (Vec::new(), -1);
+        let mut visible = Vec::new();
+        let mut offset = -1;
         for (round, (value, commits)) in
             (0..).zip([("first", true), ("aborted", false), ("last", true)])
         {
@@ -245,10 +246,8 @@ async fn repeated_requests_have_their_first_result() {
     for version in VERSIONS {
         let (name, mut producer) = start(&cluster, version).await;
         assert_eq!(producer.end(true).await.unwrap(), INVALID_TXN_STATE);
-        let (batch, before) = (
-            producer.next_batch(&name, 0, &[Record::of("once")]),
-            producer.producer,
-        );
+        let batch = producer.next_batch(&name, 0, &[Record::of("once")]);
+        let before = producer.producer;
         write(&mut producer, &name, 0, "once").await;
         assert_eq!(producer.send_batch(&name, 0, &batch).await.unwrap(), (0, 0));
         producer.commit().await.unwrap();

@@ -77,7 +77,8 @@ async fn deleted_records_are_no_lag_and_one_broker_exports_the_rest() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lag_of_a_queue_is_its_unfinished_jobs_even_if_no_worker_ever_ran() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let (busy, idle) = (unique("busy"), unique("idle"));
+    let busy = unique("busy");
+    let idle = unique("idle");
     let topic = Topic::create(&cluster, 1, "jobs", "rf=3").await;
     topic.publish_many(1, (0..100).map(Value::from)).await;
     let send = async |method: &str, path: &str, mut body: Value| {
@@ -152,10 +153,8 @@ async fn the_lag_of_a_queue_is_its_unfinished_jobs_even_if_no_worker_ever_ran() 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_in_which_a_stopped_group_never_committed_count_as_lag() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let (group, topic) = (
-        unique("group"),
-        Topic::create(&cluster, 1, "partial", "rf=1&partitions=3").await,
-    );
+    let group = unique("group");
+    let topic = Topic::create(&cluster, 1, "partial", "rf=1&partitions=3").await;
     for partition in 0..3 {
         let records = Content::json(json!({"records": [{"value": 1}, {"value": 2}]}).to_string());
         topic

@@ -134,7 +134,8 @@ async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
 async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut connection = Connection::open(cluster.place(via).kafka).await.unwrap();
     let batch = encode(&[Record::of("value")], None);
-    let (mut partitions, mut published) = ((0..PARTITIONS).cycle(), 0);
+    let mut partitions = (0..PARTITIONS).cycle();
+    let mut published = 0;
     while !stop.stopped() {
         for _ in 0..RECORDS_PER_REQUEST {
             connection
@@ -158,12 +159,11 @@ async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) 
 async fn a_planned_change_of_coordinator_reserves_no_job_that_no_worker_receives() {
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let (topic, http, stop) = (
-        Topic::create(&cluster, 1, "jobs", "rf=3").await,
-        Http::new(),
-        Stop::default(),
-    );
-    let (url, group) = (cluster.url(1), "workers");
+    let topic = Topic::create(&cluster, 1, "jobs", "rf=3").await;
+    let http = Http::new();
+    let stop = Stop::default();
+    let url = cluster.url(1);
+    let group = "workers";
     topic.publish_many(1, (0..900).map(Into::into)).await;
     let settings =
         Content::json(json!({"topic": topic.name, "ack_wait_ms": 3_600_000}).to_string());
@@ -175,10 +175,8 @@ async fn a_planned_change_of_coordinator_reserves_no_job_that_no_worker_receives
         .wait_isr(1, &[1, 2, 3])
         .await;
     let take = async {
-        let (request, mut received) = (
-            json!({"topic": topic.name, "group_id": group, "max_records": 1}),
-            0,
-        );
+        let request = json!({"topic": topic.name, "group_id": group, "max_records": 1});
+        let mut received = 0;
         while !stop.stopped() {
             let taken = http
                 .post_json(&format!("{url}/take"), &request)

@@ -103,7 +103,8 @@ async fn every_broker_sees_each_acknowledged_record_and_tombstone_in_any_partiti
         } else {
             json!({"round": round})
         };
-        let (record, partition) = (json!({"key": "k", "value": expected}), 2 - round % 3);
+        let record = json!({"key": "k", "value": expected});
+        let partition = 2 - round % 3;
         publish(
             &topic,
             1 + round % 2,

@@ -107,8 +107,10 @@ fn fetched(response: &Bytes) -> Vec<Bytes> {
     let mut from = Reader::new(response, false);
     let _skipped = (from.i32(), from.i32(), from.string());
     let partitions = from.list(|from| {
-        let (_partition, code, _high_watermark, _last_stable) =
-            (from.i32()?, from.i16()?, from.i64()?, from.i64()?);
+        let _partition = from.i32()?;
+        let code = from.i16()?;
+        let _high_watermark = from.i64()?;
+        let _last_stable = from.i64()?;
         assert_eq!(code, 0);
         let _aborted = from.list(|from| Ok((from.i64()?, from.i64()?)))?;
         Ok(response.slice_ref(from.bytes()?.unwrap_or_default()))

@@ -26,7 +26,8 @@ async fn a_page_from_elsewhere_changes_nothing() {
     .await;
     // All brokers but one forward the request to the controller.
     for id in cluster.ids() {
-        let (name, own) = (unique("page"), cluster.url(id));
+        let name = unique("page");
+        let own = cluster.url(id);
         let evil = "http://evil.example:8081";
         for headers in [
             &[("origin", evil)][..],

@@ -110,7 +110,8 @@ async fn a_leader_with_a_slow_disk_is_left_out_until_it_recovers() {
 async fn a_controller_whose_syncs_hang_stops_claiming_the_role_and_sends_administrators_away() {
     let _alone = alone().await;
     let (cluster, _, leader, hung) = start(Settings::with_sync_faults()).await;
-    let (http, url) = (Http::new(), cluster.url(hung));
+    let http = Http::new();
+    let url = cluster.url(hung);
 
     cluster.hang_syncs(hung);
     // This metadata change needs a disk sync, so it blocks the hung broker's control plane.

@@ -77,10 +77,8 @@ async fn connections_of_both_protocols_count_in_the_whole_cluster_until_they_clo
     let team = Team::create(&cluster, 1, json!({"connections": 2})).await;
     let connect =
         async |via| Connection::authenticated(cluster.place(via).kafka, &team.token).await;
-    let (kafka, http) = (
-        connect(1).await.unwrap(),
-        team.with_token(team.token.clone()),
-    );
+    let kafka = connect(1).await.unwrap();
+    let http = team.with_token(team.token.clone());
     http.publish(2, 1).await.expect(200);
     team.await_description("both are counted", |described| {
         described["usage"]["connections"] == 2

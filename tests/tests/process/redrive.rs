@@ -46,7 +46,8 @@ impl Queue {
 
     async fn on(cluster: &Arc<Cluster>, topic: &str, group: &str) -> Self {
         let admin = Client::new(&cluster.urls()).unwrap().admin();
-        let (topic, group) = (Topic::named(cluster, topic), group.to_owned());
+        let topic = Topic::named(cluster, topic);
+        let group = group.to_owned();
         let queue = Self {
             cluster: Arc::clone(cluster),
             topic,
@@ -126,8 +127,10 @@ impl Queue {
     }
 
     async fn list(&self, include_redriven: bool, limit: u32) -> Vec<DeadLetter> {
-        let (mut query, mut all) = (DeadLetterQuery::default(), Vec::new());
-        (query.include_redriven, query.limit) = (include_redriven, Some(limit));
+        let mut query = DeadLetterQuery::default();
+        let mut all = Vec::new();
+        query.include_redriven = include_redriven;
+        query.limit = Some(limit);
         loop {
             let page = self
                 .admin
@@ -266,7 +269,8 @@ async fn dead_letters_return_once_and_only_to_their_group() {
             .all(|letter| letter.reason == "broken" && letter.attempts == 1 && !letter.redriven)
     );
 
-    let (group, topic) = (&queue.group, &queue.topic.name);
+    let group = &queue.group;
+    let topic = &queue.topic.name;
     let selected = [
         letters[1].id(),
         foreign,
@@ -372,7 +376,8 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3&partitions=3").await;
     let dead = queue.create_dead_letter_topic().await;
-    let (group, topic) = (&queue.group, &queue.topic.name);
+    let group = &queue.group;
+    let topic = &queue.topic.name;
     queue.write_letters(&dead, 0..3, 3).await;
     assert_eq!(queue.redrive().await, (3, 0, 0));
     queue.write_letters(&dead, 3..6, 3).await;
@@ -430,7 +435,9 @@ async fn redrive_many(count: u64) {
     let dead = queue.create_dead_letter_topic().await;
     queue.write_letters(&dead, 0..count, 1).await;
     let route = format!("POST /groups/{}/redrive", queue.group);
-    let (mut request, mut redriven, mut late) = (json!({"topic": queue.topic.name}), 0, 0);
+    let mut request = json!({"topic": queue.topic.name});
+    let mut redriven = 0;
+    let mut late = 0;
     loop {
         let response = queue.call(&route, request.clone()).await;
         redriven += response["redriven"].as_u64().unwrap();

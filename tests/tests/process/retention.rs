@@ -46,7 +46,8 @@ async fn fill(topic: &Topic, via: u32, bytes: u64) {
 async fn bounds(topic: &Topic, id: u32) -> anyhow::Result<(u64, u64)> {
     let seen = topic.replicas(id).await?;
     let of = |name: &str| seen["partitions"][0][name].as_u64();
-    let (start, end) = (of("log_start"), of("log_end"));
+    let start = of("log_start");
+    let end = of("log_end");
     start
         .zip(end)
         .ok_or_else(|| anyhow::anyhow!("no bounds in {seen}"))
@@ -99,10 +100,8 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
     );
     for id in [1, 2, 3] {
         let data = cluster.place(id).data;
-        let (file, wal) = (
-            file_size(&data.join("pubsub.sqlite")),
-            file_size(&data.join("pubsub.sqlite-wal")),
-        );
+        let file = file_size(&data.join("pubsub.sqlite"));
+        let wal = file_size(&data.join("pubsub.sqlite-wal"));
         eprintln!(
             "broker {id}: {} MiB published, file {} MiB, write-ahead log {} MiB",
             10 * bound / MIB,
@@ -177,10 +176,8 @@ async fn a_replica_that_was_away_for_longer_than_records_are_kept_starts_over() 
     cluster.start_broker(away);
     topic.wait_isr(others[0], &[1, 2, 3]).await;
     eventually("it has what the others have", WAIT_MAX, async || {
-        let (theirs, mine) = (
-            bounds(&topic, others[0]).await?,
-            bounds(&topic, away).await?,
-        );
+        let theirs = bounds(&topic, others[0]).await?;
+        let mine = bounds(&topic, away).await?;
         ensure!(theirs == mine, "{mine:?}, the others {theirs:?}");
         let (records, _) = topic.local(away, mine.0).await?;
         ensure!(

@@ -81,10 +81,8 @@ async fn inspect(data: &Path, key: &str, arguments: &[&str]) -> (Option<i32>, St
 async fn inspect_reads_all_files_of_a_running_or_stopped_broker() {
     let _alone = alone().await;
     let cluster = one_broker(&[]).await;
-    let (topic, data) = (
-        Topic::create(&cluster, 1, "orders", "rf=1").await,
-        cluster.place(1).data,
-    );
+    let topic = Topic::create(&cluster, 1, "orders", "rf=1").await;
+    let data = cluster.place(1).data;
     fill(&topic).await;
     assert!(std::fs::read_dir(data.join("segments")).unwrap().count() > 1);
     for is_stopped in [false, true] {
@@ -143,10 +141,8 @@ async fn inspect_reads_all_files_of_a_running_or_stopped_broker() {
 async fn an_old_key_can_be_removed_once_the_metric_no_longer_names_it() {
     let _alone = alone().await;
     let cluster = one_broker(&[("PUBSUB_STORAGE_KEY", OLD_KEY)]).await;
-    let (topic, data) = (
-        Topic::create(&cluster, 1, "secret", "rf=1").await,
-        cluster.place(1).data,
-    );
+    let topic = Topic::create(&cluster, 1, "secret", "rf=1").await;
+    let data = cluster.place(1).data;
     fill(&topic).await;
     let commit =
         Content::json(json!({"topic": topic.name, "group_id": "g", "offset": 1_999}).to_string());

@@ -223,7 +223,8 @@ async fn streams_of_a_group_share_partitions_and_a_standby_takes_over() {
         "it waits"
     );
     publish(&topic, 1, 2, 20, "a").await;
-    let (mut of_one, mut of_two) = (Received::default(), Received::default());
+    let mut of_one = Received::default();
+    let mut of_two = Received::default();
     for _ in 0..20 {
         of_one.take(&one.next_of("record", SOON).await.unwrap());
         of_two.take(&two.next_of("record", SOON).await.unwrap());
@@ -241,10 +242,8 @@ async fn streams_of_a_group_share_partitions_and_a_standby_takes_over() {
         (vec![0], &json!(20))
     );
     let values = publish(&topic, 2, 2, 20, "b").await;
-    let (mut of_three, zero) = (
-        Received::default(),
-        values.iter().filter(|value| value.contains(".0.")),
-    );
+    let mut of_three = Received::default();
+    let zero = values.iter().filter(|value| value.contains(".0."));
     receive(&mut three, &mut of_three, &zero.cloned().collect()).await;
     assert_eq!(
         of_three.0.keys().next(),

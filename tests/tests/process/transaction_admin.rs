@@ -110,10 +110,8 @@ async fn await_values(topic: &Topic, via: u32, expected: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_readers() {
     let cluster = start().await;
-    let (topic, other) = (
-        Topic::create(&cluster, 1, "blocked", "").await,
-        Topic::create(&cluster, 1, "other", "").await,
-    );
+    let topic = Topic::create(&cluster, 1, "blocked", "").await;
+    let other = Topic::create(&cluster, 1, "other", "").await;
     topic.publish(1, "before").await;
     let id = "shop/billing 1?é%2F";
     let mut producer = begin(&cluster, id, &topic, Version::Two).await;
@@ -216,10 +214,8 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abort_succeeds_only_if_the_transaction_ends_up_aborted() {
     let cluster = start().await;
-    let (topic, url) = (
-        Topic::create(&cluster, 1, "refusals", "").await,
-        cluster.url(2),
-    );
+    let topic = Topic::create(&cluster, 1, "refusals", "").await;
+    let url = cluster.url(2);
     begin(&cluster, "done", &topic, Version::Two)
         .await
         .commit()

@@ -144,7 +144,8 @@ impl Log {
 
     /// Reads to the end as a client does, and checks that every response makes progress.
     async fn read(&self, via: u32, records_max: u32) -> Vec<u64> {
-        let (mut all, mut next) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut next = 0;
         loop {
             let page = self
                 .page(via, &format!("from={next}&max_records={records_max}"))

@@ -488,7 +488,8 @@ async fn of_many_records_every_other_is_acked_and_all_brokers_are_killed_and_non
     let group = Group::of(&topic);
     group.set(json!({"ack_wait_ms": 5_000})).await;
     publish(&topic, 20_000).await;
-    let (mut acked, mut taken) = (BTreeSet::new(), 0);
+    let mut acked = BTreeSet::new();
+    let mut taken = 0;
     while taken < 18_000 {
         let some = group.take(1, 1_000, 10_000).await;
         taken += offsets(&some).len();

@@ -121,7 +121,8 @@ impl Modules {
             edges.insert(name, used.collect::<Vec<_>>());
         }
         let reaches = |from: &Segments, to: &Segments| {
-            let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+            let mut seen = BTreeSet::new();
+            let mut pending = vec![from];
             while let Some(next) = pending.pop() {
                 pending.extend(
                     edges

@@ -178,7 +178,9 @@ impl Visit<'_> for Collector {
     /// The arguments of macros and attributes have no fixed syntax, so they are searched for
     /// `name::name` and `.name(…)`.
     fn visit_token_stream(&mut self, tokens: &TokenStream) {
-        let (mut path, mut punctuation, mut after_dot) = (Segments::new(), String::new(), false);
+        let mut path = Segments::new();
+        let mut punctuation = String::new();
+        let mut after_dot = false;
         for token in tokens.clone() {
             match token {
                 TokenTree::Punct(mark) => {

@@ -61,7 +61,8 @@ impl<'a> Headers<'a> {
     /// Returns the headers as a JSON object sorted by name, or no bytes if there are no headers.
     /// Uses four bytes of memory per header in addition to the output.
     pub(super) fn to_json(&self) -> Vec<u8> {
-        let (mut starts, mut rest) = (Vec::with_capacity(self.count as usize), &*self.bytes);
+        let mut starts = Vec::with_capacity(self.count as usize);
+        let mut rest = &*self.bytes;
         for _ in 0..self.count {
             starts.push(u32::try_from(self.bytes.len() - rest.len()).expect("bounded by limits"));
             take_header(&mut rest);
@@ -211,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_list_whose_repeated_name_would_be_huge_stays_one_header() {
-        let (name, list) = ("n".repeat(500_000), format!("[{}0]", "0,".repeat(200_000)));
+        let name = "n".repeat(500_000);
+        let list = format!("[{}0]", "0,".repeat(200_000));
         let headers =
             Reader::new().read(format!(r#"{{"a":[1,2],"{name}":{list}}}"#).as_bytes(), &[]);
         let values: Vec<_> = headers

@@ -57,7 +57,8 @@ impl Batch {
 /// Returns the frames whose offset delta is at least `skipped`, with `skipped` subtracted from
 /// their deltas.
 fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
-    let (mut kept, mut frame) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut frame = 0;
     while !rest.is_empty() {
         let (bytes, others) = rest.split_at(frame_end(rest, 0).ok_or(BatchError::Frame { frame })?);
         if let Some(delta) = u32_at(bytes, 4).checked_sub(skipped) {
@@ -65,7 +66,8 @@ fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
             kept.extend_from_slice(&delta.to_le_bytes());
             kept.extend_from_slice(&bytes[8..]);
         }
-        (rest, frame) = (others, frame + 1);
+        rest = others;
+        frame = frame + 1;
     }
     Ok(kept)
 }
@@ -73,7 +75,10 @@ fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
 /// Like [`frames_from`], but for the records of a Kafka batch. Also returns the number of remaining
 /// records.
 fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), BatchError> {
-    let (mut kept, mut count, mut frame, mut record) = (Vec::new(), 0, 0, Vec::new());
+    let mut kept = Vec::new();
+    let mut count = 0;
+    let mut frame = 0;
+    let mut record = Vec::new();
     while !rest.is_empty() {
         let (before, delta, after) = around_delta(&mut rest).ok_or(BatchError::Frame { frame })?;
         if delta >= i64::from(skipped) {

@@ -66,7 +66,8 @@ pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
         .records()
         .next()
         .map_or(0, |record| record.timestamp_ms);
-    let (mut out, mut reader) = (Writer::new(plain.bytes().len()), headers::Reader::new());
+    let mut out = Writer::new(plain.bytes().len());
+    let mut reader = headers::Reader::new();
     for record in plain.records() {
         let headers = reader.read(record.headers, &[]);
         out.push(&KafkaRecord {

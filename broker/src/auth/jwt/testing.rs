@@ -12,7 +12,8 @@ pub(crate) struct Signer(&'static str, EcdsaKeyPair);
 
 impl Signer {
     pub(crate) fn new(id: &'static str) -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         Self(
             id,

@@ -65,7 +65,8 @@ impl Sender {
     async fn run(self, to: BrokerId, mut queue: mpsc::Receiver<Notice>) {
         let mut notices = Vec::new();
         while queue.recv_many(&mut notices, NOTICES_MAX).await > 0 {
-            let (cluster_id, notices) = (*self.cluster.borrow(), std::mem::take(&mut notices));
+            let cluster_id = *self.cluster.borrow();
+            let notices = std::mem::take(&mut notices);
             let Some(endpoint) = self.endpoints.get(to) else {
                 continue;
             };

@@ -49,7 +49,8 @@ pub(crate) async fn session(call: Call) -> ServiceResult<Json<Session>> {
     responses((status = 200, description = "The session, with an HttpOnly cookie", body = Session))
 )]
 pub(crate) async fn begin(route: MatchedPath, call: Call) -> ServiceResult<Response> {
-    let (cookie, cx) = (session_cookie(&route, &call), call.cx.clone());
+    let cookie = session_cookie(&route, &call);
+    let cx = call.cx.clone();
     let outcome = session(call).await.and_then(|answer| Ok((cookie?, answer)));
     cx.audit("login", "cluster", outcome.as_ref().err());
     let (cookie, answer) = outcome?;

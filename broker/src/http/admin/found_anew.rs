@@ -48,10 +48,8 @@ pub(crate) async fn recover(
     Segments(broker): Segments<String>,
     admin: Admin,
 ) -> ServiceResult<Response> {
-    let (broker, request) = (
-        broker_in_path(&broker)?,
-        admin.whole.json::<FoundAnewRequest>()?,
-    );
+    let broker = broker_in_path(&broker)?;
+    let request = admin.whole.json::<FoundAnewRequest>()?;
     let (at, described) = admin
         .app
         .recover(&admin.whole.cx, broker, request.lost, admin.deadline)
@@ -70,7 +68,8 @@ pub(crate) fn routes() -> UtoipaMethodRouter<App> {
     ] {
         let operation = operation.as_mut().expect("both methods are routed");
         operation.summary = Some(format!("Older name of `{method} {path}`."));
-        (operation.description, operation.operation_id) = (None, Some(id.to_owned()));
+        operation.description = None;
+        operation.operation_id = Some(id.to_owned());
     }
     described
         .paths

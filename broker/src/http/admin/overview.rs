@@ -281,7 +281,8 @@ pub(crate) async fn load(
     Segments(broker): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<Load>> {
-    let (monitor, id) = (app.monitor(&call.cx)?, broker_in_path(&broker)?);
+    let monitor = app.monitor(&call.cx)?;
+    let id = broker_in_path(&broker)?;
     if !app.image().await?.brokers.contains_key(&id) {
         return Err(refusal(&Refusal::BrokerNotFound { broker: id }));
     }

@@ -30,7 +30,8 @@ pub(crate) async fn purge(
         deadline,
         owner_uid,
     } = admin;
-    let (name, request) = (changeable(name, "path")?, whole.json()?);
+    let name = changeable(name, "path")?;
+    let request = whole.json()?;
     app.purge_topic(
         &whole.cx,
         name.as_str(),

@@ -364,10 +364,8 @@ mod tests {
     }
 
     fn refused(media: &'static str, body: &[u8]) -> ProblemCode {
-        let (headers, body) = (
-            headers(&[("content-type", media)]),
-            Bytes::copy_from_slice(body),
-        );
+        let headers = headers(&[("content-type", media)]);
+        let body = Bytes::copy_from_slice(body);
         match read(&headers, &body, &TopicConfig::with_copies(1, 1)) {
             Ok(_) => panic!("{media} was taken"),
             Err(error) => error.code(),
@@ -396,10 +394,8 @@ mod tests {
 
     #[test]
     fn text_becomes_a_json_string() {
-        let (headers, body) = (
-            headers(&[("content-type", "text/plain; charset=utf-8")]),
-            Bytes::from_static(b"a \"b\""),
-        );
+        let headers = headers(&[("content-type", "text/plain; charset=utf-8")]);
+        let body = Bytes::from_static(b"a \"b\"");
         let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap()
         else {
             panic!("one record")
@@ -503,10 +499,8 @@ mod tests {
             ),
             (BATCH_MEDIA_TYPE, batch.bytes()),
         ] {
-            let (headers, body) = (
-                headers(&[("content-type", media)]),
-                Bytes::copy_from_slice(body),
-            );
+            let headers = headers(&[("content-type", media)]);
+            let body = Bytes::copy_from_slice(body);
             let body = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap();
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();

@@ -73,7 +73,8 @@ impl Publish<'_> {
             Body::One(record) => (1, self.put(&place, &[record], 0).await?),
             Body::Many(records) => (records.len(), self.put(&place, &records, 0).await?),
             Body::Lines(lines) => {
-                let (mut done, mut stored) = (0, Stored::NOTHING);
+                let mut done = 0;
+                let mut stored = Stored::NOTHING;
                 for records in lines.into_batches() {
                     let put = self.put(&place, &records, done).await;
                     stored = put.map(|put| stored.and(put)).map_err(|error| match done {

@@ -38,7 +38,10 @@ impl<'a> Lines<'a> {
             end,
             ..Self::default()
         };
-        let (mut next, mut batch_from, mut records, mut bytes) = (0, 0, 0, HEADER_BYTES);
+        let mut next = 0;
+        let mut batch_from = 0;
+        let mut records = 0;
+        let mut bytes = HEADER_BYTES;
         let mut was_kafka = false;
         for (index, line) in body.split(|byte| *byte == end).enumerate() {
             let start = next;
@@ -58,7 +61,9 @@ impl<'a> Lines<'a> {
             lines.has_kafka_form |= is_kafka;
             if records == BATCH_RECORDS_MAX || (records > 0 && !fits) {
                 lines.close(body, batch_from, start);
-                (batch_from, records, bytes) = (start, 0, HEADER_BYTES);
+                batch_from = start;
+                records = 0;
+                bytes = HEADER_BYTES;
             }
             records += 1;
             bytes += more;
@@ -138,7 +143,8 @@ mod tests {
     fn batches(text: &str) -> Vec<Vec<String>> {
         let value = |record: &NewRecord<'_>| String::from_utf8(record.value.to_vec()).unwrap();
         let lines = Lines::read(text.as_bytes(), RECORD_BYTES_MAX).unwrap();
-        let (count, batches) = (lines.count, lines.batches());
+        let count = lines.count;
+        let batches = lines.batches();
         let found: Vec<Vec<_>> = lines
             .into_batches()
             .map(|batch| batch.iter().map(value).collect())

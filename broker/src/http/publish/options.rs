@@ -61,10 +61,8 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
             ServiceError::field("int_parsing", &["header", EXPECTED_OFFSET_HEADER], msg)
         })
     });
-    let (expected_offset, timeout) = (
-        expected_offset.transpose()?,
-        Duration::from_millis(timeout_ms),
-    );
+    let expected_offset = expected_offset.transpose()?;
+    let timeout = Duration::from_millis(timeout_ms);
     if schedule.is_some() && expected_offset.is_some() {
         let msg = "an expected offset cannot be combined with delay_ms or deliver_at_ms";
         return Err(ServiceError::field(

@@ -90,7 +90,9 @@ impl Publish<'_> {
         builder: BatchBuilder,
         records: impl IntoIterator<Item = &'a NewRecord<'a>> + Clone,
     ) -> ServiceResult<Batch> {
-        let (count, length, config) = (builder.count(), builder.len(), &self.topic.entry.config);
+        let count = builder.count();
+        let length = builder.len();
+        let config = &self.topic.entry.config;
         let bytes_max = config.batch_bytes_max();
         let plain = (length <= bytes_max)
             .then(|| builder.build(0, Default::default(), 0).ok())

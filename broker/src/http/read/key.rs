@@ -55,14 +55,10 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
     query.finish()?;
     // Decode the path here, because the router rejects keys that are not UTF-8.
     let mut segments = call.uri.path().rsplit('/').map(percent_decode);
-    let (key, topic) = (
-        segments.next().unwrap_or_default(),
-        segments.nth(1).unwrap_or_default(),
-    );
-    let (key, topic) = (
-        if is_base64 { from_base64(&key)? } else { key },
-        String::from_utf8_lossy(&topic),
-    );
+    let key = segments.next().unwrap_or_default();
+    let topic = segments.nth(1).unwrap_or_default();
+    let key = if is_base64 { from_base64(&key)? } else { key };
+    let topic = String::from_utf8_lossy(&topic);
 
     let Found {
         partition,

@@ -179,7 +179,9 @@ pub(crate) fn write_polled(
     out.extend_from_slice(b"{\"topic\":");
     write_value(out, topic);
     out.extend_from_slice(b",\"records\":[");
-    let (start, mut count, mut delivered) = (out.len(), 0, 0);
+    let start = out.len();
+    let mut count = 0;
+    let mut delivered = 0;
     let mut next = BTreeMap::new();
     for (cursor, page) in pages {
         let mut next_offset = page.from;

@@ -69,7 +69,9 @@ fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
         page.batches.truncate(index);
         return Ok(());
     }
-    let (name, partition, batch) = (&topic.name, page.partition, &page.batches[0]);
+    let name = &topic.name;
+    let partition = page.partition;
+    let batch = &page.batches[0];
     let detail = format!(
         "the record at offset {} of {name}/{partition} needs a batch of {} bytes, and this client reads batches of up \
          to {BATCH_BYTES_MAX} bytes: upgrade the client, read the record as JSON, or send `Accept: {LARGE_BATCH_MEDIA_TYPE}`",
@@ -125,7 +127,8 @@ pub(crate) async fn records(
     let partition = tp.partition;
     let form = form(&call.headers);
     if form == Form::Events {
-        let (start, limits) = (wanted.from, (wanted.records_max, wanted.bytes_max));
+        let start = wanted.from;
+        let limits = (wanted.records_max, wanted.bytes_max);
         return follow(app, topic, partition, start, limits, call).await;
     }
     let only_here = wanted.local || call.cx.is_forwarded();
@@ -200,7 +203,8 @@ fn respond(
     form: Form,
     lease: Lease,
 ) -> (Response, usize) {
-    let (mut out, mut delivered) = (vec![], 0);
+    let mut out = vec![];
+    let mut delivered = 0;
     let headers = page_headers(&page);
     let media = match form {
         Form::Batches => {
@@ -222,7 +226,8 @@ fn respond(
         }
         // Requests for event streams were handled before any page was read.
         Form::Events | Form::Json => {
-            let (replica, limits) = (page.replica, (wanted.records_max, wanted.bytes_max));
+            let replica = page.replica;
+            let limits = (wanted.records_max, wanted.bytes_max);
             delivered = write_polled(
                 &mut out,
                 topic.name.as_str(),

@@ -244,8 +244,10 @@ enum Gathered {
 /// Otherwise a client that is still sending would see a broken connection instead of the error
 /// response.
 async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Error> {
-    let (mut whole, mut lease) = (BytesMut::new(), RequestLease::default());
-    let (mut length, mut refused) = (0, None);
+    let mut whole = BytesMut::new();
+    let mut lease = RequestLease::default();
+    let mut length = 0;
+    let mut refused = None;
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else {
             continue;
@@ -260,7 +262,8 @@ async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Erro
             break;
         }
         if refused.is_some() {
-            (whole, lease) = (BytesMut::new(), RequestLease::default());
+            whole = BytesMut::new();
+            lease = RequestLease::default();
         } else if body.is_end_stream() && whole.is_empty() {
             return Ok(Gathered::Whole(data, lease));
         } else {

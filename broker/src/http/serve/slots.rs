@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn a_stream_that_nobody_reads_loses_its_slot_to_one_that_needs_it() {
         let slots = Slots::new(2, "something");
-        let (stalled, read) = (slots.enter().unwrap(), slots.enter().unwrap());
+        let stalled = slots.enter().unwrap();
+        let read = slots.enter().unwrap();
         assert!(slots.enter().is_err() && stalled.keep() && read.keep());
         let long_ago = Instant::now().checked_sub(STALLED).unwrap();
         slots.open().read_at.insert(stalled.number, long_ago);

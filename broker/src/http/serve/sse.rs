@@ -61,10 +61,8 @@ mod tests {
     use pubsub_core::wire::error::ProblemCode;
 
     fn headers(accept: &'static str, agent: &'static str) -> HeaderMap {
-        let (accept, agent) = (
-            HeaderValue::from_static(accept),
-            HeaderValue::from_static(agent),
-        );
+        let accept = HeaderValue::from_static(accept);
+        let agent = HeaderValue::from_static(agent);
         HeaderMap::from_iter([(header::ACCEPT, accept), (header::USER_AGENT, agent)])
     }
 

@@ -60,7 +60,8 @@ async fn finish(
 ) -> ServiceResult<Response> {
     let [code, state, issuer] =
         ["code", "state", "iss"].map(|name| call.query().text(name).map(str::to_owned));
-    let (code, state) = (code.unwrap_or_default(), state.unwrap_or_default());
+    let code = code.unwrap_or_default();
+    let state = state.unwrap_or_default();
     let callback = Callback {
         code: &code,
         state: &state,

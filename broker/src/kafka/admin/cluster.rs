@@ -24,7 +24,8 @@ impl Conversation {
             let (controller, brokers) = if let Some(node) = &kafka.outside {
                 (node.id, vec![(node.clone(), false)])
             } else {
-                let (live, listed) = (kafka.nodes(false), kafka.nodes(request.include_fenced));
+                let live = kafka.nodes(false);
+                let listed = kafka.nodes(request.include_fenced);
                 let brokers = listed
                     .into_iter()
                     .map(|(id, node)| (node, !live.contains_key(&id)));

@@ -75,11 +75,15 @@ impl Conversation {
             session_ms: asked.session_ms,
             rebalance_ms: asked.rebalance_ms,
         };
-        let (topics, is_standard) = (asked.subscription()?, asked.is_standard());
-        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
-        let (group, given) = (asked.group.to_owned(), asked.member.to_owned());
+        let topics = asked.subscription()?;
+        let is_standard = asked.is_standard();
+        let (service, cx) = self.caller();
+        let state = Arc::clone(&self.member);
+        let group = asked.group.to_owned();
+        let given = asked.member.to_owned();
         Ok(deferred(async move {
-            let (id, kind) = (join.profile.id.clone(), join.kind.clone());
+            let id = join.profile.id.clone();
+            let kind = join.kind.clone();
             match join_either(&service, &cx, &group, join, topics, is_standard).await {
                 Ok(joined) => {
                     state.issued().take_if(|issued| *issued == id);
@@ -102,8 +106,10 @@ impl Conversation {
                 topics.unwrap_or_default(),
             )
         });
-        let (member, shares) = (member(&asked.member), shares.collect());
-        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
+        let member = member(&asked.member);
+        let shares = shares.collect();
+        let (service, cx) = self.caller();
+        let state = Arc::clone(&self.member);
         Ok(deferred(async move {
             let synced = match service.assignment(&cx, &member).await {
                 Ok(assignment) => {
@@ -133,7 +139,8 @@ impl Conversation {
 
     pub(super) fn heartbeat(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let member = member(&groups::Member::read(request)?);
-        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
+        let (service, cx) = self.caller();
+        let state = Arc::clone(&self.member);
         Ok(deferred(async move {
             let code = match outcome(service.heartbeat(&cx, &member).await) {
                 // librdkafka ignores an authorization error in a heartbeat response, and keeps
@@ -156,9 +163,11 @@ impl Conversation {
 
     pub(super) fn leave_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let (group, members) = groups::leave_group(request, v)?;
-        let ((service, cx), group) = (self.caller(), group.to_owned());
+        let (service, cx) = self.caller();
+        let group = group.to_owned();
         Ok(deferred(async move {
-            let (mut left, mut code) = (Vec::new(), Code::None);
+            let mut left = Vec::new();
+            let mut code = Code::None;
             for (id, instance) in members {
                 let name = instance
                     .clone()
@@ -180,7 +189,8 @@ impl Conversation {
                         left.push((id, instance, own))
                     }
                     of_group => {
-                        (code, left) = (of_group, Vec::new());
+                        code = of_group;
+                        left = Vec::new();
                         break;
                     }
                 }

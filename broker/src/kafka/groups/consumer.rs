@@ -24,10 +24,8 @@ impl Conversation {
         v: i16,
     ) -> Begun {
         let asked = consumer::Heartbeat::read(request, v)?;
-        let (group, changed) = (
-            asked.group.clone(),
-            (asked.names.is_some(), asked.pattern.is_some()),
-        );
+        let group = asked.group.clone();
+        let changed = (asked.names.is_some(), asked.pattern.is_some());
         let heartbeat = match self.checked_heartbeat(asked, v) {
             Ok(heartbeat) => heartbeat,
             Err((code, reason)) => {

@@ -15,7 +15,8 @@ impl Conversation {
     /// Lists groups. Clients query every broker and merge the lists. On the outside port they know
     /// only one broker, so it lists all groups.
     pub(super) fn list_groups(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let (filter, all) = (Filter::read(request, v)?, self.kafka.outside.is_some());
+        let filter = Filter::read(request, v)?;
+        let all = self.kafka.outside.is_some();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             match service.summaries(&cx, all).await {
@@ -33,7 +34,8 @@ impl Conversation {
         mut to: Writer,
         v: i16,
     ) -> Begun {
-        let (names, (service, cx)) = (describe::names(request)?, self.caller());
+        let names = describe::names(request)?;
+        let (service, cx) = self.caller();
         Ok(deferred(async move {
             let mut all = Vec::new();
             for name in names {
@@ -51,7 +53,8 @@ impl Conversation {
     }
 
     pub(super) fn delete_groups(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
-        let (names, (service, cx)) = (describe::names(request)?, self.caller());
+        let names = describe::names(request)?;
+        let (service, cx) = self.caller();
         Ok(deferred(async move {
             let mut all = Vec::new();
             for name in names {

@@ -18,7 +18,8 @@ const LOOKUPS_MAX: usize = 32;
 impl Conversation {
     pub(super) fn offset_commit(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let (whose, places) = offsets::commit(request, v)?;
-        let ((service, cx), member) = (self.caller(), member(&whose));
+        let (service, cx) = self.caller();
+        let member = member(&whose);
         Ok(deferred(async move {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
@@ -54,7 +55,8 @@ impl Conversation {
         let (wanted, stable) = offsets::fetch(request, v)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let (mut all, mut wanted) = (Vec::new(), wanted.into_iter());
+            let mut all = Vec::new();
+            let mut wanted = wanted.into_iter();
             while wanted.len() > 0 {
                 let some = wanted
                     .by_ref()

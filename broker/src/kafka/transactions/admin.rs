@@ -26,7 +26,8 @@ impl Conversation {
         mut to: Writer,
         v: i16,
     ) -> Begun {
-        let (asked, (service, cx)) = (ListTransactions::read(request, v)?, self.caller());
+        let asked = ListTransactions::read(request, v)?;
+        let (service, cx) = self.caller();
         // Clients query every broker that they know. On the outside port that is only one, so it
         // lists all transactions.
         let all = self.kafka.outside.is_some();
@@ -52,7 +53,8 @@ impl Conversation {
     }
 
     pub(super) fn describe_transactions(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
-        let (ids, (service, cx)) = (names(request)?, self.caller());
+        let ids = names(request)?;
+        let (service, cx) = self.caller();
         Ok(deferred(async move {
             let mut results = Vec::new();
             for some in ids.chunks(LOOKUPS_MAX) {
@@ -68,7 +70,8 @@ impl Conversation {
     }
 
     pub(super) fn describe_producers(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
-        let (places, (service, cx)) = (admin::describe_producers(request)?, self.caller());
+        let places = admin::describe_producers(request)?;
+        let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let mut results = Vec::new();
@@ -86,7 +89,8 @@ impl Conversation {
     }
 
     pub(super) fn write_markers(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
-        let (markers, (service, cx)) = (admin::write_markers(request)?, self.caller());
+        let markers = admin::write_markers(request)?;
+        let (service, cx) = self.caller();
         let is_too_large =
             markers.iter().flat_map(|(_, places)| flat(places)).count() > MARKERS_MAX;
         Ok(deferred(async move {

@@ -143,10 +143,8 @@ mod tests {
     #[test]
     fn groups_are_taken_in_their_order_and_only_once() {
         let secret = secret("the secret of this cluster");
-        let (mut here, mut there) = (
-            Groups::new(secret.as_ref(), "7", None),
-            Groups::new(secret.as_ref(), "7", None),
-        );
+        let mut here = Groups::new(secret.as_ref(), "7", None);
+        let mut there = Groups::new(secret.as_ref(), "7", None);
         let groups = [b"one", b"two"].map(|frames| sent(&mut here, frames));
         assert_eq!(sent(&mut here, b""), BytesMut::new());
         let mut half = BytesMut::from(&groups[0][..40]);
@@ -204,10 +202,8 @@ mod tests {
         let ours = secret("the secret of this cluster");
         let groups = |secret: &Option<PeerSecret>, once| Groups::new(secret.as_ref(), "7", once);
         let unsigned = || sent(&mut groups(&None, None), b"two");
-        let (mut sender, mut receiver) = (
-            groups(&ours, Some("session")),
-            groups(&ours, Some("session")),
-        );
+        let mut sender = groups(&ours, Some("session"));
+        let mut receiver = groups(&ours, Some("session"));
         let mut first = sent(&mut sender, b"one");
         assert_eq!(
             groups(&ours, None).take(&mut first.clone()),
@@ -228,7 +224,8 @@ mod tests {
 
         // A sender may sign every group even inside TLS. The receiver must then keep requiring a
         // signature on every group.
-        let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
+        let mut sender = groups(&ours, None);
+        let mut receiver = groups(&ours, Some("session"));
         assert!(
             receiver
                 .take(&mut sent(&mut sender, b"one"))

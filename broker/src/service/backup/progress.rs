@@ -56,8 +56,9 @@ pub(crate) async fn export(
 /// not queried, so that a large export does not block it.
 async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult<Vec<Progress>> {
     let view = settled_view(service, partition).await?;
-    let (mut groups, mut next, now_ms) =
-        (Groups::new(), view.log_start, crate::clock::trusted_ms());
+    let mut groups = Groups::new();
+    let mut next = view.log_start;
+    let now_ms = crate::clock::trusted_ms();
     while next < view.high_watermark {
         let batches = service
             .broker

@@ -35,7 +35,8 @@ pub(crate) async fn export(
     service
         .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
         .await?;
-    let (connection, batch_bytes) = (cx.connection.as_ref(), service.read_bytes([partition]));
+    let connection = cx.connection.as_ref();
+    let batch_bytes = service.read_bytes([partition]);
     let reserved = service
         .memory
         .reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now())
@@ -90,7 +91,8 @@ pub(crate) async fn page(
     bytes_max: usize,
 ) -> ServiceResult<(ExportHead, Vec<u8>)> {
     let settled = settled_view(service, partition).await?;
-    let (end, mut batches) = (settled.visible_end(), Vec::new());
+    let end = settled.visible_end();
+    let mut batches = Vec::new();
     if from < end {
         let read = service
             .broker

@@ -95,7 +95,8 @@ pub(crate) async fn list(
             marks.skip(from)
         };
         if position.offset >= retained.end {
-            (position.partition, position.offset) = (partition + 1, 0);
+            position.partition = partition + 1;
+            position.offset = 0;
             continue;
         }
         if listing.is_full(request.limit) || budget.is_spent() {

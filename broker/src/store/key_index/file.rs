@@ -114,7 +114,8 @@ impl IndexFile {
         if self.exists().await {
             return Ok(());
         }
-        let (path, check) = (self.path.clone(), self.check);
+        let path = self.path.clone();
+        let check = self.check;
         let created = self.with(&self.writer, move |slot| {
             delete(&path)?;
             let new = Connection::open(&path)?;
@@ -134,7 +135,8 @@ impl IndexFile {
     }
 
     pub(super) async fn delete(&self) -> Result<(), StoreError> {
-        let (reader, path) = (self.reader.lock().await.take(), self.path.clone());
+        let reader = self.reader.lock().await.take();
+        let path = self.path.clone();
         let deleted = self.with(&self.writer, move |writer| {
             drop((reader, writer.take()));
             delete(&path)
@@ -296,10 +298,8 @@ fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, V
     digest::track(&writer, TABLES, stored_digest(&writer)?)?;
 
     let saved = |row: &rusqlite::Row<'_>| -> rusqlite::Result<SavedLog> {
-        let (stable_end, last) = (
-            unsigned(row, 4)?,
-            Some((unsigned(row, 5)?, LeaderEpoch(row.get(6)?))),
-        );
+        let stable_end = unsigned(row, 4)?;
+        let last = Some((unsigned(row, 5)?, LeaderEpoch(row.get(6)?)));
         let progress = Progress {
             stable_end,
             plain_end: stable_end,

@@ -34,7 +34,8 @@ impl Rewriter {
                 frozen.push((*partition, log.part.id, rows));
             }
         }
-        let (mut runs, mut topics) = (Vec::new(), BTreeMap::<TopicId, u64>::new());
+        let mut runs = Vec::new();
+        let mut topics = BTreeMap::<TopicId, u64>::new();
         for (partition, part, rows) in &frozen {
             *topics.entry(partition.topic).or_default() +=
                 rows.iter().map(|stored| stored.weight()).sum::<u64>();
@@ -117,14 +118,18 @@ fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<
         .take_while(|stored| stored.table() == table)
         .map(|stored| &stored.row)
         .peekable();
-    let (mut kept, mut count) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut count = 0;
     for extent in extents {
         let Some(start) = rows.peek().map(|row| row.header.base) else {
             break;
         };
-        let (mut end, mut bytes) = (start, 0);
+        let mut end = start;
+        let mut bytes = 0;
         while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
-            (end, bytes, count) = (row.header.end(), bytes + row.bytes, count + 1);
+            end = row.header.end();
+            bytes = bytes + row.bytes;
+            count = count + 1;
         }
         kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
     }

@@ -100,12 +100,12 @@ impl Holes {
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"));
         let mut header = [0; 100];
         file.read_exact_at(&mut header, 0)?;
-        let (page_bytes, pages) = (
-            usize::from(u16::from_be_bytes([header[16], header[17]])),
-            number(&header[28..]),
-        );
+        let page_bytes = usize::from(u16::from_be_bytes([header[16], header[17]]));
+        let pages = number(&header[28..]);
         if self.next == 0 {
-            (self.last, self.first, self.has_walked) = (self.first, number(&header[32..]), true);
+            self.last = self.first;
+            self.first = number(&header[32..]);
+            self.has_walked = true;
             self.next = self.first;
         }
         if self.next == 0 {
@@ -140,16 +140,16 @@ fn delete_dead(
     create_journal: impl Fn() -> rusqlite::Result<()>,
 ) -> rusqlite::Result<bool> {
     let transaction = file.unchecked_transaction()?;
-    let (starts, ends) = (
-        live.iter().map(|range| range.0),
-        live.iter().map(|range| range.1),
-    );
-    let (mut bytes, mut has_journal) = (0, false);
+    let starts = live.iter().map(|range| range.0);
+    let ends = live.iter().map(|range| range.1);
+    let mut bytes = 0;
+    let mut has_journal = false;
     for (low, high) in [0].into_iter().chain(ends).zip(starts.chain([i64::MAX])) {
         let mut statement = file.prepare_cached(
             "SELECT id, length(data) FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id",
         )?;
-        let (mut rows, mut end) = (statement.query([low, high])?, low);
+        let mut rows = statement.query([low, high])?;
+        let mut end = low;
         while bytes < DELETED_BYTES_MAX
             && let Some(row) = rows.next()?
         {

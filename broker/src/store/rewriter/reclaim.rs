@@ -173,7 +173,8 @@ impl Reclaim {
             }
         }
         let mut corrupt = None;
-        let (mut rewrites, mut bytes) = (Vec::<Rewrite>::new(), 0);
+        let mut rewrites = Vec::<Rewrite>::new();
+        let mut bytes = 0;
         for (partition, extent) in catalog::extents_in(&rewriter.sql, source.id, EXTENTS_MAX)? {
             let continues = |last: &Rewrite| {
                 last.part == extent.part
@@ -223,7 +224,8 @@ impl Rewriter {
         extent: Extent,
         bytes_max: u64,
     ) -> Result<Rewrite, StoreError> {
-        let (segments, sealer) = (&self.shared.segments, &self.shared.sealer);
+        let segments = &self.shared.segments;
+        let sealer = &self.shared.sealer;
         let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
         let mut rewrite = Rewrite {
             old: vec![extent],
@@ -319,7 +321,9 @@ impl Rewriter {
         let mut waiting = self
             .turns
             .with(|committer| Ok(std::mem::take(&mut committer.trimmed)))?;
-        let (mut rewrites, mut unfinished, mut budget) = (Vec::new(), Vec::new(), EXTENTS_MAX);
+        let mut rewrites = Vec::new();
+        let mut unfinished = Vec::new();
+        let mut budget = EXTENTS_MAX;
         let began = Instant::now();
         while budget > 0
             && began.elapsed() < Duration::from_millis(100)
@@ -373,14 +377,17 @@ impl Rewriter {
         extent: &Extent,
         log_start: Offset,
     ) -> Result<Option<(Extent, bool)>, StoreError> {
-        let (mut start, mut bytes, bytes_max) = (extent.start, 0, self.shared.tuning.segment_bytes);
+        let mut start = extent.start;
+        let mut bytes = 0;
+        let bytes_max = self.shared.tuning.segment_bytes;
         self.shared.segments.walk(
             partition,
             extent,
             (start..log_start, Columns::Header),
             |row| {
                 if row.header.end() <= log_start {
-                    (start, bytes) = (row.header.end(), bytes + row.bytes);
+                    start = row.header.end();
+                    bytes = bytes + row.bytes;
                 }
                 bytes < bytes_max
             },

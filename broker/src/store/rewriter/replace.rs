@@ -75,23 +75,19 @@ impl Rewriter {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));
         };
-        let (segments, partition, range) = (
-            &self.shared.segments,
-            rewrite.partition,
-            first.base..last.end(),
-        );
+        let segments = &self.shared.segments;
+        let partition = rewrite.partition;
+        let range = first.base..last.end();
         rewrite.old = catalog::extents(&self.sql, rewrite.part, range.clone(), usize::MAX)?;
         let keeps_some = changes
             .windows(2)
             .any(|pair| pair[0].0.end() != pair[1].0.base);
-        let (columns, mut rows) = (
-            if keeps_some {
-                Columns::All
-            } else {
-                Columns::Header
-            },
-            Vec::new(),
-        );
+        let columns = if keeps_some {
+            Columns::All
+        } else {
+            Columns::Header
+        };
+        let mut rows = Vec::new();
         for extent in &rewrite.old {
             segments.walk(partition, extent, (range.clone(), columns), |row| {
                 rows.push(row);

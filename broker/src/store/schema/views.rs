@@ -40,10 +40,8 @@ fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
 /// Returns the statements that recreate all views of `pubsub.sqlite`.
 pub(super) fn records() -> String {
     let topic_id = uuid("p.topic_id");
-    let (topic, named) = (
-        format!("coalesce(n.name, {topic_id})"),
-        "part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id",
-    );
+    let topic = format!("coalesce(n.name, {topic_id})");
+    let named = "part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id";
     let both = |columns: &str| {
         format!("SELECT {columns} FROM head_0 UNION ALL SELECT {columns} FROM head_1")
     };

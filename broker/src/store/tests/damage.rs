@@ -46,7 +46,8 @@ async fn damage_is_detected_or_harmless() {
     let fixtures = [Fixture::new(false).await, Fixture::new(true).await];
     let columns = all_columns(&fixtures[1]);
 
-    let (mut outcomes, mut failures) = (BTreeMap::<Outcome, u32>::new(), Vec::new());
+    let mut outcomes = BTreeMap::<Outcome, u32>::new();
+    let mut failures = Vec::new();
     for seed in seeds {
         let mut rng = StdRng::seed_from_u64(seed as u64);
         let column = columns.get(seed / 2);

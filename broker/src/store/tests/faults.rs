@@ -42,7 +42,8 @@ struct Rig {
 
 impl Rig {
     async fn new(workload: Workload) -> Self {
-        let (volume, library) = (scratch(), TempDir::new().unwrap());
+        let volume = scratch();
+        let library = TempDir::new().unwrap();
         workload.prepare(volume.path()).await;
         std::fs::write(
             library.path().join("trace.c"),
@@ -65,7 +66,8 @@ impl Rig {
     fn run(&self, faults: &[(&str, usize)]) -> Trace {
         let scratch = scratch();
         let base = scratch.path().canonicalize().unwrap();
-        let (dir, file) = (base.join("data"), base.join("trace"));
+        let dir = base.join("data");
+        let file = base.join("trace");
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(&file, []).unwrap();
         write_image(&self.before, &dir);
@@ -168,7 +170,8 @@ impl Rig {
             let kept = TempDir::new().unwrap().keep();
             write_image(&trace.image(count, survivors), &kept);
             std::fs::write(kept.join("trace.txt"), trace.lines[..count].join("\n")).unwrap();
-            let (workload, kept) = (self.workload, kept.display());
+            let workload = self.workload;
+            let kept = kept.display();
             panic!(
                 "{workload:?}, survivors {survivors:?}, image in {kept}: {error:#}\n{}",
                 story(trace, count)
@@ -372,10 +375,8 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
         // A sync fails on either the writer or the rewriter thread, and the other of the two may
         // still finish its step. The writer may also acknowledge further writes until it learns of
         // a failure in the rewriter's own files, because no write depends on those files.
-        let (is_write, is_in_flight) = (
-            matches!(plan.steps[index], Step::Write(_)),
-            index < notes(before, "begun"),
-        );
+        let is_write = matches!(plan.steps[index], Step::Write(_));
+        let is_in_flight = index < notes(before, "begun");
         let is_concurrent = match caller.as_str() {
             "store-rewriter" => is_in_flight || (is_write && path.starts_with("segments")),
             "store-writer" => !is_write,
@@ -405,7 +406,8 @@ async fn a_full_disk_is_waited_for_and_loses_nothing() {
         let cases = (0..calls).step_by(stride(17)).enumerate();
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
-                let (rig, cases) = (&rig, cases.clone().skip(thread).step_by(THREADS));
+                let rig = &rig;
+                let cases = cases.clone().skip(thread).step_by(THREADS);
                 scope.spawn(move || {
                     let runtime = tokio::runtime::Builder::new_current_thread()
                         .enable_all()
@@ -440,7 +442,8 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
             || is_note(event, "not opened")
             || (is_draining && is_note(event, "failed for now"))
     };
-    let (workload, story) = (rig.workload, story(&trace, trace.events.len()));
+    let workload = rig.workload;
+    let story = story(&trace, trace.events.len());
     assert!(
         trace.events.iter().any(is_expected),
         "{workload:?}, call {call}: the store failed\n{story}"

@@ -47,7 +47,8 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     let opened = open(config(dir.path())).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let reading = {
-        let (file, stop) = (dir.path().join("pubsub.sqlite"), Arc::clone(&stop));
+        let file = dir.path().join("pubsub.sqlite");
+        let stop = Arc::clone(&stop);
         std::thread::spawn(move || read_in_turns(&file, &stop))
     };
     let mut longest = 0;

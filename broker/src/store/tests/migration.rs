@@ -35,17 +35,16 @@ pub(super) async fn old_volume(dir: &Path, logs: &[(TopicPartition, Vec<Batch>)]
     file.execute("INSERT INTO volume VALUES (1, ?1, ?2)", volume)
         .unwrap();
     for (id, (at, batches)) in (1_i64..).zip(logs) {
-        let (end, bytes) = (batches[0].count(), batches[0].bytes().len() as i64);
+        let end = batches[0].count();
+        let bytes = batches[0].bytes().len() as i64;
         file.execute(
             "INSERT INTO part VALUES (?1, ?2, ?3, 1, 0, ?4, 0, ?5)",
             (id, at.topic.0.as_bytes(), at.partition, end, bytes),
         )
         .unwrap();
         for batch in batches {
-            let (row, time) = (
-                id << 40 | batch.base_offset() as i64,
-                batch.max_timestamp_ms(),
-            );
+            let row = id << 40 | batch.base_offset() as i64;
+            let time = batch.max_timestamp_ms();
             let values = (
                 row,
                 batch.count(),

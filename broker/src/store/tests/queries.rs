@@ -119,7 +119,8 @@ async fn a_search_by_time_skips_records_that_compaction_removed() {
     let dir = TempDir::new().unwrap();
     let timestamps: Vec<i64> = [1, 900, 800].into_iter().chain(3..40).collect();
     let opened = filled(dir.path(), &timestamps).await;
-    let (emptied, thinned) = (sent_at(3, 900), sent_at(6, 800));
+    let emptied = sent_at(3, 900);
+    let thinned = sent_at(6, 800);
     let (Thinned::Some(rest), _) = thinned.thinned(|record| record.offset == 8).unwrap() else {
         panic!("one is kept")
     };

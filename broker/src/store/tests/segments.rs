@@ -52,7 +52,8 @@ async fn the_head_stays_bounded_and_readers_see_every_batch_while_it_moves() {
     let dir = TempDir::new().unwrap();
     let opened = open_small(config(dir.path())).unwrap();
     fill(&opened.store, &[A, B], 0..3).await;
-    let (store, written) = (opened.store.clone(), std::cell::Cell::new(3));
+    let store = opened.store.clone();
+    let written = std::cell::Cell::new(3);
     let writing = async {
         for round in 1..400 {
             fill(&store, &[A, B], round * 3..round * 3 + 3).await;
@@ -69,7 +70,8 @@ async fn the_head_stays_bounded_and_readers_see_every_batch_while_it_moves() {
     };
     let reading = async {
         while written.get() < 1_200 {
-            let (end, from) = (written.get(), written.get().saturating_sub(400));
+            let end = written.get();
+            let from = written.get().saturating_sub(400);
             let read = store.read(A, from, end, usize::MAX).await.unwrap();
             assert_eq!(
                 spans(&read),
@@ -229,7 +231,8 @@ async fn a_missing_or_short_segment_is_reported_at_once_and_a_foreign_one_is_not
         let segment = segment_files(dir.path()).remove(0);
         (dir, segment)
     };
-    let ((dir, segment), (_other, foreign)) = (volume().await, volume().await);
+    let (dir, segment) = volume().await;
+    let (_other, foreign) = volume().await;
     let assert_reported = async || {
         let opened = open_small(config(dir.path())).unwrap();
         assert_eq!(opened.store.corruption().partitions(), [A]);

@@ -19,7 +19,8 @@ pub(super) fn marker(offset: Offset) -> Batch {
 
 #[tokio::test]
 async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_the_core_expects() {
-    let (dir, mut expected) = (TempDir::new().unwrap(), Vec::new());
+    let dir = TempDir::new().unwrap();
+    let mut expected = Vec::new();
     let writes = [
         append(A, 0, (0..6).map(marker).collect()),
         ReplicaWrite {

@@ -151,7 +151,8 @@ async fn a_moved_range_names_its_file_which_has_views_of_its_own() {
     let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
     let records = "SELECT topic, offset, time, substr(key, 1, 10), headers, kind, value FROM v_records ORDER BY 1, 2";
     let overview = ["SELECT * FROM v_topics", "SELECT * FROM v_partitions"];
-    let (before, listed) = (rows(&file, records), overview.map(|sql| rows(&file, sql)));
+    let before = rows(&file, records);
+    let listed = overview.map(|sql| rows(&file, sql));
     opened.store.drain(true).await;
     assert_eq!(overview.map(|sql| rows(&file, sql)), listed);
     let moved = "SELECT offset, kind, key, value FROM v_records WHERE topic = 'orders'";

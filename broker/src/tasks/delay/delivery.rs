@@ -77,7 +77,8 @@ impl Delivery {
         if term.is_cancelled() || !broker.leads(led.0, led.1).await {
             return Err(Outcome::Failed);
         }
-        let (batches, mut offset) = (batches(claim, &waiting), OFFSET_SPREAD);
+        let batches = batches(claim, &waiting);
+        let mut offset = OFFSET_SPREAD;
         let stays_together = batches.keys().eq([&claim.to.partition]);
         for (partition, batch) in batches {
             let appended = service.append_internal(&topic, partition, batch, PUBLISH).await.map_err(|error| {

@@ -201,7 +201,9 @@ impl Scheduler {
         // Catch up first, so that the response reflects everything acknowledged before the query.
         let committed = self.view.borrow().high_watermark;
         self.learn(committed, false).await?;
-        let (pending, mut requests, mut replies) = (self.delays.pending(), Vec::new(), Vec::new());
+        let pending = self.delays.pending();
+        let mut requests = Vec::new();
+        let mut replies = Vec::new();
         for question in questions {
             match question {
                 Question::Count(topic, reply) => _ = reply.send(pending.publishes_for(topic)),
@@ -299,13 +301,11 @@ async fn append(
     (partition, leader_epoch): Led,
     batch: Batch,
 ) -> Result<Offset, AppendError> {
-    let (only_if, count) = (
-        OnlyIf {
-            log_end: None,
-            leader_epoch: Some(leader_epoch),
-        },
-        batch.count(),
-    );
+    let only_if = OnlyIf {
+        log_end: None,
+        leader_epoch: Some(leader_epoch),
+    };
+    let count = batch.count();
     let appended = broker
         .inner
         .replicas

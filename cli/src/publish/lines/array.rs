@@ -78,7 +78,9 @@ impl<R: BufRead> Elements<R> {
     /// character.
     fn element(&mut self) -> Result<(Vec<u8>, u8), Refusal> {
         let mut element = Vec::new();
-        let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+        let mut depth = 0_usize;
+        let mut in_string = false;
+        let mut escaped = false;
         while element.len() <= LINE_BYTES_MAX {
             let byte = self
                 .byte()?
@@ -119,7 +121,8 @@ impl<R: BufRead> Elements<R> {
         let room = self
             .decoder
             .max_utf8_buffer_length_without_replacement(bytes.len());
-        (self.text, self.used) = (String::with_capacity(room.expect("a buffer is small")), 0);
+        self.text = String::with_capacity(room.expect("a buffer is small"));
+        self.used = 0;
         let (result, count) =
             self.decoder
                 .decode_to_string_without_replacement(bytes, &mut self.text, is_last);

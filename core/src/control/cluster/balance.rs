@@ -66,7 +66,8 @@ impl Cluster {
     /// Runs until every partition is led by its preferred replica again, and returns how long that
     /// took.
     fn until_balanced(&mut self, most: Mono) -> Mono {
-        let (begun, mut away) = (self.now, self.away());
+        let begun = self.now;
+        let mut away = self.away();
         while away > 0 {
             assert!(
                 self.now < begun + most,
@@ -88,7 +89,8 @@ impl Cluster {
 
     fn elect(&mut self, broker: u32) -> Ticket {
         self.sequence += 1;
-        let (ticket, name) = (Ticket(self.sequence), TopicName::try_from("t0").unwrap());
+        let ticket = Ticket(self.sequence);
+        let name = TopicName::try_from("t0").unwrap();
         let command = Command::Elect {
             name,
             partition: None,

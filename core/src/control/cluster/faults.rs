@@ -22,10 +22,8 @@ impl Cluster {
         let Some(faults) = &mut self.faults else {
             return;
         };
-        let (one, two) = (
-            faults.rng.random_range(1..=voters),
-            faults.rng.random_range(1..=voters),
-        );
+        let one = faults.rng.random_range(1..=voters);
+        let two = faults.rng.random_range(1..=voters);
         match faults.rng.random_range(0..9) {
             0 if self.nodes.contains_key(&b(one)) => self.kill(one),
             1..=3 if !self.nodes.contains_key(&b(one)) => self.start(one),
@@ -44,10 +42,8 @@ impl Cluster {
         let Some(faults) = &mut self.faults else {
             return;
         };
-        let (one, two) = (
-            faults.rng.random_range(1..=voters),
-            faults.rng.random_range(1..=voters),
-        );
+        let one = faults.rng.random_range(1..=voters);
+        let two = faults.rng.random_range(1..=voters);
         let what = faults.rng.random_range(0..9);
         faults.delay_ms_max = if what == 8 {
             faults.rng.random_range(1..800)

@@ -187,10 +187,8 @@ fn requests_that_come_together_are_committed_in_one_image() {
     let before = cluster.image(3).at.version;
     let all = (1..=50).map(|number| {
         let name = TopicName::try_from(format!("t{}", number % 49).as_str()).unwrap();
-        let (id, config) = (
-            TopicId(Uuid::from_u128(900 + number)),
-            fixture::config(3, 2),
-        );
+        let id = TopicId(Uuid::from_u128(900 + number));
+        let config = fixture::config(3, 2);
         let command = Command::CreateTopic {
             name,
             id,

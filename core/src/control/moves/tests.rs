@@ -43,7 +43,8 @@ fn to(image: &Image, replicas: &[u32]) -> Result<Image, Refusal> {
 }
 
 fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image, Refusal> {
-    let (replication_factor, min_isr) = (Some(replication_factor), Some(min_isr));
+    let replication_factor = Some(replication_factor);
+    let min_isr = Some(min_isr);
     let change = TopicPatch::default()
         .with_replication_factor(replication_factor)
         .with_min_isr(min_isr);

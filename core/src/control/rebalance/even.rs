@@ -36,7 +36,8 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
     {
         return;
     }
-    let (held, options) = (vec![VecDeque::new(); brokers], vec![0; brokers * brokers]);
+    let held = vec![VecDeque::new(); brokers];
+    let options = vec![0; brokers * brokers];
     let mut search = Search {
         layout,
         role,
@@ -126,7 +127,8 @@ impl Search<'_> {
     /// Chooses the part to shift from the broker `pair.0` to the broker `pair.1`, and removes it
     /// from `held[pair.0]`.
     fn take(&mut self, pair: (usize, usize)) -> Option<usize> {
-        let (mut best, mut suitable) = (None, 0);
+        let mut best = None;
+        let mut suitable = 0;
         for _ in 0..self.held[pair.0].len() {
             let part = self.held[pair.0].pop_front()?;
             let mut rejected = Some(part);
@@ -149,7 +151,8 @@ impl Search<'_> {
     /// Returns the cost of a shift: how much less even the topic becomes, how many changes the
     /// shift adds to the plan, and how far the part's size is from the ideal size.
     fn cost(&self, part: usize, (from, to): (usize, usize)) -> (usize, usize, u64) {
-        let (layout, role) = (&*self.layout, self.role);
+        let layout = &*self.layout;
+        let role = self.role;
         let before = layout.parts[part].before.with(role);
         let changes = usize::from(before.contains(&from)) + usize::from(!before.contains(&to));
         // The ideal size is the one that makes the two brokers hold equally many bytes by the time

@@ -26,11 +26,9 @@ pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> R
     report.cancelled = image.balancing.state == RebalanceState::Cancelled;
     let mut shares = empty_shares(image);
     for (at, topic, entry) in image.partitions() {
-        let (bytes, from, to) = (
-            sizes.get(&at).copied().unwrap_or(0),
-            target(entry),
-            planned.remove(&at),
-        );
+        let bytes = sizes.get(&at).copied().unwrap_or(0);
+        let from = target(entry);
+        let to = planned.remove(&at);
         let leader = to
             .as_ref()
             .map_or(entry.preferred(), |to| to.first().copied());

@@ -112,7 +112,8 @@ fn zones_of(image: &Image, replicas: &[BrokerId]) -> usize {
 /// replicas that were copied.
 fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize) {
     let mut image = request(image, Rebalance::Start);
-    let (mut left, mut copied) = (BTreeSet::new(), 0);
+    let mut left = BTreeSet::new();
+    let mut copied = 0;
     for _ in 0..1_000 {
         if wants_plan(&image) {
             image = request(&image, Rebalance::Adopt(plan(&image, &sizes())));

@@ -26,7 +26,8 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
         .rev()
         .flat_map(|from| brokers.iter().map(move |to| (*from, *to)))
     {
-        let (most, least) = (leads(layout, from), leads(layout, to));
+        let most = leads(layout, from);
+        let least = leads(layout, to);
         if most < least + 2 {
             continue;
         }
@@ -110,7 +111,8 @@ pub(super) fn for_bytes(layout: &mut Layout) {
 /// Returns how many more bytes `from` holds than `to`, or `None` if the difference is too small to
 /// justify an exchange.
 fn gap(layout: &Layout, (from, to): (usize, usize), mean: u64) -> Option<u64> {
-    let (heavy, light) = (layout.bytes[from], layout.bytes[to]);
+    let heavy = layout.bytes[from];
+    let light = layout.bytes[to];
     let is_outside = heavy > mean + mean / 10 || light < mean - mean / 10;
     heavy
         .checked_sub(light)
@@ -130,7 +132,8 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
         };
         // An exchange must gain enough to justify the copying, and must not just reverse the
         // difference.
-        let (least, most) = (bytes.saturating_sub(gap - gap / 4), bytes - bytes / 4);
+        let least = bytes.saturating_sub(gap - gap / 4);
+        let most = bytes - bytes / 4;
         if bytes < BYTES_EXCHANGED_MIN
             || least > most
             || !is_offered(layout, class, part, (from, to))

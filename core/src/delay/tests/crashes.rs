@@ -25,10 +25,8 @@ impl History {
     }
 
     fn publish(&mut self) {
-        let (delay_ms, count) = (
-            self.rng.random_range(0..1_500_u64),
-            self.rng.random_range(1..4_u32),
-        );
+        let delay_ms = self.rng.random_range(0..1_500_u64);
+        let count = self.rng.random_range(1..4_u32);
         let now_ms = self.world.wall();
         let schedule = match self.rng.random_bool(0.5) {
             true => Schedule::After(delay_ms),
@@ -98,9 +96,13 @@ impl History {
 
 #[test]
 fn every_record_is_stored_once_unless_it_was_counted_as_cancelled() {
-    let (filler, mut repeats, mut claimed_moves, mut cancellations) = (filler(), 0, 0, 0);
+    let filler = filler();
+    let mut repeats = 0;
+    let mut claimed_moves = 0;
+    let mut cancellations = 0;
     for seed in 0..500 {
-        let (world, rng) = (World::new(), StdRng::seed_from_u64(seed));
+        let world = World::new();
+        let rng = StdRng::seed_from_u64(seed);
         let mut history = History {
             world,
             rng,

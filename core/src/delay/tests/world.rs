@@ -117,7 +117,8 @@ impl World {
     /// Simulates a leader change.
     pub(super) fn restart(&mut self) {
         self.terms += 1;
-        (self.later, self.learned) = (Delays::new(Uuid::from_u128(self.terms << 100)), 0);
+        self.later = Delays::new(Uuid::from_u128(self.terms << 100));
+        self.learned = 0;
         self.flights
             .iter_mut()
             .for_each(|flight| flight.is_orphan = true);

@@ -108,16 +108,14 @@ impl World {
     }
 
     fn commit(&mut self, name: &str, generation: i32, partition: u32) -> Result<(), GroupError> {
-        let ((group, consumer), offsets) = (
-            id(name),
-            vec![(
-                TopicPartition {
-                    topic: TOPIC,
-                    partition,
-                },
-                5,
-            )],
-        );
+        let (group, consumer) = id(name);
+        let offsets = vec![(
+            TopicPartition {
+                topic: TOPIC,
+                partition,
+            },
+            5,
+        )];
         match self.request(Request::Commit {
             transaction: None,
             group,
@@ -272,7 +270,9 @@ fn a_second_process_of_a_static_member_fences_the_first_at_every_broker() {
     let process = |number| {
         crate::group::kafka::new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap()
     };
-    let (old, new, mut world) = (process(1), process(2), World::default());
+    let old = process(1);
+    let new = process(2);
+    let mut world = World::default();
     let mut start = |id: &ConsumerId| {
         let mut request = join_request(id.as_str(), &[]);
         if let Request::Join { options, .. } = &mut request {
@@ -283,7 +283,8 @@ fn a_second_process_of_a_static_member_fences_the_first_at_every_broker() {
         };
         generation
     };
-    let (first, second) = (start(&old), start(&new));
+    let first = start(&old);
+    let second = start(&new);
     let fenced = Err(GroupError::TakenOver.into());
     assert_eq!(world.heartbeat(old.as_str(), first), fenced);
     assert_eq!(
@@ -299,7 +300,8 @@ fn a_second_process_of_a_static_member_fences_the_first_at_every_broker() {
 
 #[test]
 fn heartbeats_do_not_keep_a_member_that_does_not_join_again_within_its_rebalance_timeout() {
-    let (mut world, mut request) = (World::default(), join_request("a", &[]));
+    let mut world = World::default();
+    let mut request = join_request("a", &[]);
     if let Request::Join { options, .. } = &mut request {
         options.rebalance_ms = Some(SESSION_MS / 2);
     }

@@ -136,7 +136,8 @@ mod tests {
     /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
     /// log, and the length of that log.
     fn imported(all: &[Progress]) -> (Vec<Progress>, usize) {
-        let (mut groups, mut replayed) = (Groups::new(), Groups::new());
+        let mut groups = Groups::new();
+        let mut replayed = Groups::new();
         all.iter()
             .for_each(|saved| groups.import(0, TOPIC, saved).unwrap().unwrap());
         groups

@@ -153,7 +153,8 @@ fn standings(
                 partition: queue.partition,
             };
             let standing = all.entry(place).or_insert(Standing::UNREAD);
-            (standing.queue, standing.paused) = (Some(queue), settings.paused);
+            standing.queue = Some(queue);
+            standing.paused = settings.paused;
         }
     }
     all
@@ -197,14 +198,12 @@ mod tests {
                 finished,
                 ..OpenRecords::default()
             });
-            let (standing, ends) = (
-                Standing {
-                    committed,
-                    queue,
-                    paused: false,
-                },
-                ends(log_start, 100),
-            );
+            let standing = Standing {
+                committed,
+                queue,
+                paused: false,
+            };
+            let ends = ends(log_start, 100);
             assert_eq!(
                 (standing.lag(&ends), standing.oldest_job(&ends)),
                 (lag, oldest_job),
@@ -238,13 +237,11 @@ mod tests {
             waiting: 3,
             ..OpenRecords::default()
         });
-        let (standing, ends) = (
-            Standing {
-                queue,
-                ..Standing::UNREAD
-            },
-            ends(100, 100),
-        );
+        let standing = Standing {
+            queue,
+            ..Standing::UNREAD
+        };
+        let ends = ends(100, 100);
         assert_eq!((standing.lag(&ends), standing.oldest_job(&ends)), (2, None));
     }
 

@@ -152,7 +152,8 @@ mod tests {
             is_kafka: false,
             bytes: 1,
         }];
-        let (id, ranges) = (Uuid::from_u128(offset.into()), vec![(offset, offset + 1)]);
+        let id = Uuid::from_u128(offset.into());
+        let ranges = vec![(offset, offset + 1)];
         Operation::Begin(Plan {
             id,
             topic: QUEUE,
@@ -216,7 +217,8 @@ mod tests {
     #[test]
     fn exported_marks_are_imported_once_and_commit_no_offset() {
         let name_of = |_| Some("jobs.dead".to_owned());
-        let (saved, mut restored) = (coordinator().export(0, name_of), Groups::new());
+        let saved = coordinator().export(0, name_of);
+        let mut restored = Groups::new();
         for progress in saved.iter().chain(&saved) {
             assert_eq!(restored.import(0, DEAD, progress), Ok(Ok(())));
         }

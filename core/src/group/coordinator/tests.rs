@@ -177,7 +177,8 @@ impl World {
 }
 
 fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> GroupRequest {
-    let (reader, consumer) = (Reader::Group(group()), Some(name(consumer)));
+    let reader = Reader::Group(group());
+    let consumer = Some(name(consumer));
     GroupRequest::Join(JoinTopic {
         reader,
         consumer,
@@ -193,7 +194,8 @@ fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> Grou
 }
 
 fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> GroupRequest {
-    let (reader, consumer) = (Reader::Group(group()), consumer.map(name));
+    let reader = Reader::Group(group());
+    let consumer = consumer.map(name);
     GroupRequest::Commit(CommitOffset {
         reader,
         consumer,

@@ -126,7 +126,8 @@ impl Group {
 
     /// Removes the members whose session has expired, and those that missed the rebalance deadline.
     pub(in crate::group) fn expire(&mut self, now: Mono) {
-        let (Header { state, leader, .. }, is_late) = (self.header.clone(), now >= self.deadline);
+        let Header { state, leader, .. } = self.header.clone();
+        let is_late = now >= self.deadline;
         self.remove(now, |name, member| {
             let is_awaited = match state {
                 State::Preparing => !member.has_joined,
@@ -146,7 +147,8 @@ impl Group {
             session_ms,
             rebalance_ms,
         } = join;
-        let (id, name) = (profile.id.clone(), split(&profile.id).0);
+        let id = profile.id.clone();
+        let name = split(&profile.id).0;
         if !is_new {
             self.renew(now, &id)?;
         }
@@ -292,8 +294,9 @@ impl Group {
             return Err(GroupError::Full);
         }
         self.changed.extend(assigned.keys().cloned());
-        (self.members, self.header.state, self.header.is_assigned) =
-            (assigned, State::Stable, true);
+        self.members = assigned;
+        self.header.state = State::Stable;
+        self.header.is_assigned = true;
         Ok(())
     }
 

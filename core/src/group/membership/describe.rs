@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 impl Membership {
     /// Returns a member's assigned partitions and its target partitions.
     pub(super) fn partitions_of(&self, name: &ConsumerId) -> (Partitions, Partitions) {
-        let (mut assigned, mut target) = (Partitions::new(), Partitions::new());
+        let mut assigned = Partitions::new();
+        let mut target = Partitions::new();
         for (topic, sharing) in &self.topics {
             let Some(member) = sharing.members.get(name) else {
                 continue;
@@ -62,7 +63,8 @@ impl Membership {
             .flat_map(|sharing| sharing.members.keys());
         let names: BTreeSet<&ConsumerId> = in_topics.chain(self.kafka.keys()).collect();
         let describe = |name: &ConsumerId| {
-            let ((assigned, target), kafka) = (self.partitions_of(name), self.kafka.get(name));
+            let (assigned, target) = self.partitions_of(name);
+            let kafka = self.kafka.get(name);
             let subscriber = kafka.and_then(|kafka| kafka.subscriber.as_ref());
             let joined = || {
                 self.topics

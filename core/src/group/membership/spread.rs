@@ -74,7 +74,8 @@ impl Sharing {
                 )
             })
         };
-        let ((most, from), (fewest, to)) = (with_totals(true).max()?, with_totals(false).min()?);
+        let (most, from) = with_totals(true).max()?;
+        let (fewest, to) = with_totals(false).min()?;
         if most <= fewest + 1 {
             return None;
         }

@@ -178,7 +178,8 @@ impl Membership {
         heartbeat: &Heartbeat,
         epochs: &mut u64,
     ) -> Result<Outcome, GroupError> {
-        let (anew, profile) = (heartbeat.epoch == 0, self.kafka[name].profile.clone());
+        let anew = heartbeat.epoch == 0;
+        let profile = self.kafka[name].profile.clone();
         let wanted: BTreeMap<TopicId, u32> = heartbeat.topics.iter().copied().collect();
         let joined = self
             .topics
@@ -189,7 +190,8 @@ impl Membership {
             .chain(wanted.keys())
             .copied()
             .collect();
-        let (mut told, mut has_new_topic) = (BTreeMap::new(), anew);
+        let mut told = BTreeMap::new();
+        let mut has_new_topic = anew;
         if anew {
             self.begin_epoch(epochs);
         }
@@ -236,7 +238,8 @@ impl Membership {
             }
         }
         if has_new_topic || told != subscriber.told {
-            (subscriber.told, subscriber.epoch) = (told, self.epoch);
+            subscriber.told = told;
+            subscriber.epoch = self.epoch;
         }
         if anew {
             subscriber.joined = self.epoch;
@@ -256,7 +259,8 @@ impl Membership {
             .told
             .iter()
             .flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
-        let (told, (assigned, target)) = (told.collect::<Partitions>(), self.partitions_of(name));
+        let told = told.collect::<Partitions>();
+        let (assigned, target) = self.partitions_of(name);
         let deadline = subscriber
             .revoke_by
             .unwrap_or(now + subscriber.rebalance_ms);

@@ -118,7 +118,8 @@ impl World {
     /// Returns the partitions for which a member may commit.
     fn may_commit(&mut self, member: usize) -> BTreeSet<u32> {
         self.membership.expire(self.now, &mut self.epochs);
-        let (now, epoch) = (self.now, self.clients[member].epoch);
+        let now = self.now;
+        let epoch = self.clients[member].epoch;
         let Some(epoch) = epoch else {
             return BTreeSet::new();
         };
@@ -189,7 +190,8 @@ proptest! {
 
 #[test]
 fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
-    let (mut membership, mut epochs) = (Membership::default(), 0);
+    let mut membership = Membership::default();
+    let mut epochs = 0;
     let name = |no: usize| ConsumerId::try_from(format!("{}{no}", "m".repeat(240))).unwrap();
     let length = |membership: &Membership| serde_json::to_vec(membership).unwrap().len();
     // Insert most members directly, because each join iterates over all members.
@@ -249,7 +251,8 @@ impl Namesakes {
             member_epoch,
             owned: Some(vec![0]),
         });
-        let (consumer, held) = (&name(1), held.as_ref());
+        let consumer = &name(1);
+        let held = held.as_ref();
         let joining = Joining {
             consumer,
             topic: TOPIC,

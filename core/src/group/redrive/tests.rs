@@ -16,7 +16,8 @@ fn candidate(offset: Offset, job: u64) -> Candidate {
 }
 
 fn plan(id: u128, ranges: Vec<(Offset, Offset)>, candidates: Vec<Candidate>) -> Operation {
-    let (id, topic) = (Uuid::from_u128(id), TopicId(Uuid::nil()));
+    let id = Uuid::from_u128(id);
+    let topic = TopicId(Uuid::nil());
     Operation::Begin(Plan {
         id,
         topic,
@@ -74,7 +75,8 @@ proptest! {
             plan(id, vec![(start, end)], candidates.collect())
         };
         let mut ledger = Ledger { producer: Some((Uuid::max(), last_epoch)), ..Ledger::default() };
-        let (mut topic, mut brokers) = (Topic::default(), [const { None::<(Intent, usize)> }; 3]);
+        let mut topic = Topic::default();
+        let mut brokers = [const { None::<(Intent, usize)> }; 3];
         for (id, (broker, start, length, fails)) in (1..).zip(turns) {
             brokers[broker] = match brokers[broker].take().filter(|_| !fails) {
                 None => match run(&mut ledger, within(id, start, start + length)) {
@@ -104,7 +106,8 @@ proptest! {
 
     #[test]
     fn marks_hold_exactly_the_offsets_that_were_added(ranges in prop::collection::vec((0_u64..50, 0_u64..6), 0..12)) {
-        let (mut marks, mut offsets) = (Marks::default(), BTreeSet::new());
+        let mut marks = Marks::default();
+        let mut offsets = BTreeSet::new();
         for (start, length) in ranges {
             let added = (start..start + length).filter(|offset| offsets.insert(*offset)).count();
             marks = marks.with(&[(start, start + length, added as u64)]);
@@ -156,7 +159,8 @@ fn a_batch_has_one_target_one_form_and_a_bounded_size() {
 
 #[test]
 fn a_full_ledger_fits_one_record_and_shrinks_by_merging_or_trimming() {
-    let (mut ledger, base) = (Ledger::default(), 1 << 39);
+    let mut ledger = Ledger::default();
+    let base = 1 << 39;
     let step = |number: u64| {
         let size = REDRIVE_STEP_LETTERS as u64;
         let offsets = (number * size..(number + 1) * size).map(|index| base + 2 * index);

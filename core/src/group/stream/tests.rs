@@ -323,7 +323,8 @@ proptest! {
     fn a_client_that_always_comes_back_gets_every_record_once(
         steps in prop::collection::vec((0_u64..4, 0_u8..8), 1..60), commits in prop::sample::select(vec![Commits::Auto, Commits::Manual]),
     ) {
-        let (mut committed, mut received): (i64, Vec<u64>) = (-1, vec![]);
+        let mut committed: i64 = -1;
+        let mut received: Vec<u64> = vec![];
         let mut last = String::new();
         let mut stream = Stream::new(TOPIC, 9, commits, BTreeMap::new());
         stream.joined(1, &[standing(0, committed)]);

@@ -71,10 +71,8 @@ mod tests {
     #[test]
     fn the_headers_count_in_the_topic_that_they_name_and_its_dead_letter_topic() {
         let name = |text: &str| TopicName::try_from(text).unwrap();
-        let (own, other) = (
-            GroupId::try_from("mailers").unwrap(),
-            GroupId::try_from("alerts").unwrap(),
-        );
+        let own = GroupId::try_from("mailers").unwrap();
+        let other = GroupId::try_from("alerts").unwrap();
         let mut headers = json!({GROUP_HEADER: "mailers", TOPIC_HEADER: "orders"})
             .as_object()
             .unwrap()

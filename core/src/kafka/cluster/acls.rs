@@ -92,7 +92,8 @@ impl Filter {
                 "the filter contains an unknown type".into(),
             ));
         }
-        let (mut acls, mut entries) = (Acls::new(), 0);
+        let mut acls = Acls::new();
+        let mut entries = 0;
         if ![ANY, ALLOW].contains(&self.permission)
             || self.host.as_ref().is_some_and(|host| host != "*")
         {

@@ -36,22 +36,20 @@ impl Heartbeat {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
         let text = |from: &mut Reader<'_>| Ok(from.nullable_string()?.map(str::to_owned));
-        let (group, member, epoch) = (
-            from.string()?.to_owned(),
-            from.string()?.to_owned(),
-            from.i32()?,
-        );
-        let (instance, _rack, rebalance_ms) =
-            (text(from)?, text(from)?, u64::try_from(from.i32()?).ok());
+        let group = from.string()?.to_owned();
+        let member = from.string()?.to_owned();
+        let epoch = from.i32()?;
+        let instance = text(from)?;
+        let _rack = text(from)?;
+        let rebalance_ms = u64::try_from(from.i32()?).ok();
         let names = from
             .list(|from| from.string().map(str::to_owned))?
             .map(repeats::unique);
-        let (pattern, assignor) = (if v >= 1 { text(from)? } else { None }, text(from)?);
+        let pattern = if v >= 1 { text(from)? } else { None };
+        let assignor = text(from)?;
         let topics = from.list(|from| {
-            let (topic, indices) = (
-                TopicId(from.uuid()?),
-                from.list(Reader::i32)?.unwrap_or_default(),
-            );
+            let topic = TopicId(from.uuid()?);
+            let indices = from.list(Reader::i32)?.unwrap_or_default();
             from.tags()?;
             Ok(indices
                 .into_iter()

@@ -217,7 +217,8 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
                 Ok(described)
             }
         });
-        let (described, code) = (result.unwrap_or(&nothing), result.err());
+        let described = result.unwrap_or(&nothing);
+        let code = result.err();
         let summary = described.group.summary.as_ref();
         let (state, kind) = match code {
             None => (
@@ -289,11 +290,10 @@ pub fn consumer(to: &mut Writer, v: i16, all: &[Named]) {
                 Err(Code::GroupIdNotFound)
             }
         });
-        let (described, code) = (result.unwrap_or(&nothing), result.err().unwrap_or_default());
-        let (summary, epoch) = (
-            described.group.summary.as_ref(),
-            i32::try_from(described.group.epoch).unwrap_or(i32::MAX),
-        );
+        let described = result.unwrap_or(&nothing);
+        let code = result.err().unwrap_or_default();
+        let summary = described.group.summary.as_ref();
+        let epoch = i32::try_from(described.group.epoch).unwrap_or(i32::MAX);
         to.i16(code as i16)
             .nullable_string(message(code, name).as_deref())
             .string(name);

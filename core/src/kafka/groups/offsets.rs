@@ -38,7 +38,8 @@ pub(in crate::kafka) fn read_offsets(
     has_epochs: bool,
 ) -> Result<Places<Committed>, Malformed> {
     let partition = |from: &mut Reader<'_>| {
-        let (index, next) = (from.i32()?, from.i64()?);
+        let index = from.i32()?;
+        let next = from.i64()?;
         let leader_epoch =
             Some(if has_epochs { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
         let metadata = from.nullable_string()?.unwrap_or_default().to_owned();
@@ -81,9 +82,8 @@ pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
 /// # Errors
 /// [`Malformed`].
 pub fn delete(from: &mut Reader<'_>) -> Result<(String, Places<()>), Malformed> {
-    let (group, partition) = (from.string()?.to_owned(), |from: &mut Reader<'_>| {
-        Ok((from.i32()?, ()))
-    });
+    let group = from.string()?.to_owned();
+    let partition = |from: &mut Reader<'_>| Ok((from.i32()?, ()));
     let topics = from.list(|from| {
         Ok((
             from.string()?.to_owned(),

@@ -190,7 +190,8 @@ fn write(
 /// Returns a request of every API and version, with its header.
 fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
     let request = |api: Api, v: i16, flexible: bool| {
-        let (mut head, mut body) = (Writer::bare(), Writer::answer(0, flexible, flexible));
+        let mut head = Writer::bare();
+        let mut body = Writer::answer(0, flexible, flexible);
         head.i16(api as i16).i16(v).i32(7).string("");
         write(Some(&mut body), &mut layout(api).split(' '), v, times);
         (

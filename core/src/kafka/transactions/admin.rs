@@ -219,9 +219,8 @@ mod tests {
             ..open.clone()
         };
         let selected = |filter: ListTransactions| (filter.selects(&open), filter.selects(&ended));
-        let (all, states) = (ListTransactions::default, |name: &str| {
-            [name.to_owned()].into()
-        });
+        let all = ListTransactions::default;
+        let states = |name: &str| [name.to_owned()].into();
         assert_eq!(selected(all()), (true, true));
         assert_eq!(
             selected(ListTransactions {

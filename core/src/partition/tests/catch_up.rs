@@ -99,7 +99,8 @@ fn a_follower_catches_up_at_full_speed_while_nobody_publishes() {
 
 #[test]
 fn most_publishes_do_not_wait_for_a_follower_that_catches_up() {
-    let (mut open, mut waits) = (BTreeMap::new(), Vec::new());
+    let mut open = BTreeMap::new();
+    let mut waits = Vec::new();
     let took = CatchUp::new(&[1, 2]).finish(|world, ms| {
         let acked = std::mem::take(&mut world.node(1).acked);
         waits.extend(

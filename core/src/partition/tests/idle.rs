@@ -16,7 +16,9 @@ fn idle(mut world: World) -> World {
 
 /// Returns the numbers of requests, items and view updates that `work` causes.
 fn cost(world: &mut World, work: impl FnOnce(&mut World)) -> (u64, usize, u64) {
-    (world.pushes, world.items, world.shown) = (0, 0, 0);
+    world.pushes = 0;
+    world.items = 0;
+    world.shown = 0;
     work(world);
     (world.pushes, world.items, world.shown)
 }

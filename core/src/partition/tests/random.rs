@@ -173,7 +173,8 @@ impl Run {
         let Some(view) = self.world.nodes[&id].views.get(&part(0)) else {
             return;
         };
-        let (leader_epoch, to) = (view.leader_epoch, view.high_watermark.saturating_sub(kept));
+        let leader_epoch = view.leader_epoch;
+        let to = view.high_watermark.saturating_sub(kept);
         self.world.step(
             id,
             Input::Trim {

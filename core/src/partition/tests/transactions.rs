@@ -43,7 +43,8 @@ fn append(world: &mut World, batch: Batch) -> Result<Offset, AppendError> {
 
 #[test]
 fn a_delayed_write_does_not_reopen_a_transaction_and_a_repeated_marker_does_not_end_the_next() {
-    let (mut world, me) = (settled(), of(7, 0));
+    let mut world = settled();
+    let me = of(7, 0);
     assert_eq!(
         append(&mut world, sample(me, 0)),
         Err(AppendError::NotInTransaction)
@@ -104,7 +105,8 @@ fn a_marker_without_a_number_ends_only_the_open_transaction_that_it_names() {
 
 #[test]
 fn a_marker_that_was_never_committed_leaves_its_transaction_open() {
-    let (mut world, me) = (settled(), of(7, 0));
+    let mut world = settled();
+    let me = of(7, 0);
     append(&mut world, first(me, 0, 1)).unwrap();
     world.crash(2);
     world.crash(3);
@@ -162,7 +164,8 @@ fn scanned(log: &[Batch], view: &ReplicaView) -> (Offset, Offset, Vec<Offset>) {
     let committed: Vec<_> = committed
         .map(|batch| (batch.base_offset(), batch.transaction()))
         .collect();
-    let (mut visible_end, mut aborted) = (view.log_start, Vec::new());
+    let mut visible_end = view.log_start;
+    let mut aborted = Vec::new();
     for (index, (offset, transaction)) in committed.iter().enumerate() {
         let later = committed[index..].iter().filter_map(|(_, later)| *later);
         let mut markers = later
@@ -185,7 +188,9 @@ proptest! {
 
     #[test]
     fn every_replica_sees_what_a_scan_of_its_log_finds(steps in prop::collection::vec((0..9_u8, 0..3_usize), 1..50)) {
-        let (mut world, mut sequences, mut numbers) = (settled(), [0; 3], [1; 3]);
+        let mut world = settled();
+        let mut sequences = [0; 3];
+        let mut numbers = [1; 3];
         for (step, index) in steps {
             let producer = of(index as u64, 0);
             match step {
@@ -211,7 +216,8 @@ proptest! {
             }
             world.run(1_100);
             for id in 1..=3 {
-                let (view, log) = (world.view(id), &world.nodes[&id].disk[&part(0)].batches);
+                let view = world.view(id);
+                let log = &world.nodes[&id].disk[&part(0)].batches;
                 let stable = log.iter().filter(|batch| (view.log_start..view.last_stable()).contains(&batch.base_offset()));
                 let aborted = stable.filter(|batch| view.is_aborted(batch)).map(Batch::base_offset).collect();
                 prop_assert_eq!((view.last_stable(), view.visible_end(), aborted), scanned(log, &view));
@@ -222,7 +228,8 @@ proptest! {
 
 #[test]
 fn committed_transactions_leave_nothing_behind_in_the_store() {
-    let (mut world, me) = (settled(), of(7, 0));
+    let mut world = settled();
+    let me = of(7, 0);
     for number in 1..=20 {
         append(&mut world, first(me, number - 1, number)).unwrap();
         append(&mut world, marker(me, number, true)).unwrap();

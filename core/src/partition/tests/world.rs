@@ -287,7 +287,9 @@ impl World {
     /// Starts a broker process from the contents of its disk.
     pub(super) fn start(&mut self, id: u32) {
         self.runs += 1;
-        let (now, run, rules) = (self.now, RunId(Uuid::from_u128(self.runs)), self.rules);
+        let now = self.now;
+        let run = RunId(Uuid::from_u128(self.runs));
+        let rules = self.rules;
         let keep_alives = self.keep_alives;
         let node = self.node(id);
         let stored = node.disk.iter().map(|(partition, disk)| StoredReplica {
@@ -351,7 +353,8 @@ impl World {
 
     /// Registers the current process of a broker with the controller.
     pub(super) fn register(&mut self, id: u32) {
-        let (run, volume) = (self.nodes[&id].run, self.nodes[&id].volume);
+        let run = self.nodes[&id].run;
+        let volume = self.nodes[&id].volume;
         self.edit(|image| register(image, id, run, volume));
     }
 

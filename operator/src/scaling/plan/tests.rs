@@ -269,7 +269,8 @@ fn a_broker_that_was_stopped_without_a_drain_is_started_to_be_drained() {
 fn any_sequence_of_wanted_counts_loses_nothing_and_ends_at_the_last_one() {
     for seed in 0..500 {
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut seen, mut wanted) = (cluster(3), 3);
+        let mut seen = cluster(3);
+        let mut wanted = 3;
         for _ in 0..300 {
             match random.random_range(0..20) {
                 0 => wanted = random.random_range(0..=9),

@@ -206,10 +206,8 @@ fn settings_are_brought_if_anything_differs_and_only_then() {
 
 #[test]
 fn the_dead_letter_mode_is_sent_only_if_it_is_or_was_not_the_default() {
-    let (own, all) = (
-        wanted(&json!({"topic": "orders"})),
-        wanted(&json!({"topic": "orders", "deadLetters": "all"})),
-    );
+    let own = wanted(&json!({"topic": "orders"}));
+    let all = wanted(&json!({"topic": "orders", "deadLetters": "all"}));
     for (wanted, observed, met, sent) in [
         (&own, "own", true, None),
         (&own, "all", false, Some(DeadLetterMode::Own)),

@@ -125,7 +125,8 @@ impl Injection {
 
     /// Injects the fault and maintains it. To end the fault, drop the future and heal the cluster.
     pub(super) async fn hold(&self, world: &World) -> anyhow::Result<Infallible> {
-        let (cluster, victim) = (&world.cluster, self.victim);
+        let cluster = &world.cluster;
+        let victim = self.victim;
         let inbound = self.peers.iter().map(|peer| (*peer, victim));
         let outbound = self.peers.iter().map(|peer| (victim, *peer));
 
@@ -169,7 +170,8 @@ impl Injection {
         let is_link = |from: &Value, to: &Value| {
             *from == self.victim && self.peers.iter().any(|peer| to == peer)
         };
-        let (broker, peer) = (&entry["broker"], &entry["peer"]);
+        let broker = &entry["broker"];
+        let peer = &entry["peer"];
         let names_it = if peer.is_null() {
             *broker == self.victim
         } else {
@@ -186,7 +188,8 @@ impl Injection {
 
     /// Returns the PromQL matchers of the alerts that describe this fault.
     pub(super) fn right_labels(&self) -> Vec<String> {
-        let (victim, causes) = (self.victim, self.fault.causes());
+        let victim = self.victim;
+        let causes = self.fault.causes();
         let links = self.peers.iter().filter(|_| causes.contains(&"link_down"));
         let links = links.map(|peer| {
             format!(

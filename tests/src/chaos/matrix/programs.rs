@@ -110,11 +110,9 @@ impl Programs {
         )?);
 
         if let Clients::All(directory) = clients {
-            let (python, node, java) = (
-                directory.join("venv/bin/python"),
-                Path::new("node"),
-                Path::new("java"),
-            );
+            let python = directory.join("venv/bin/python");
+            let node = Path::new("node");
+            let java = Path::new("java");
             consumers.push(spawn(
                 "python-stream",
                 PUBSUB_TIMEOUT,
@@ -186,7 +184,8 @@ impl Programs {
     /// request timeouts.
     pub(super) async fn follow(&self, world: &World) -> anyhow::Result<()> {
         world.lasts(RECOVERY).await;
-        let (recovered, lines) = (Instant::now(), self.lines.load(Ordering::Relaxed));
+        let recovered = Instant::now();
+        let lines = self.lines.load(Ordering::Relaxed);
 
         let timeout = |(producer, consumer): &(&Program, &Program)| {
             scaled(producer.request_timeout.max(consumer.request_timeout))

@@ -160,7 +160,8 @@ impl Partition<'_> {
             .filter(|commit| commit.outcome.acked().is_some());
         let allowed = acked.filter_map(|commit| {
             let (before, Span { began, ended }) = fell_behind(commit.offset, commit.span)?;
-            let (member, offset) = (&commit.member, commit.offset);
+            let member = &commit.member;
+            let offset = commit.offset;
             Some(format!(
                 "{before} was acknowledged, and at {began} to {ended} ms member {member} was allowed to commit {offset}"
             ))

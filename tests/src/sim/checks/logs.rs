@@ -424,7 +424,8 @@ fn matches(known: &Known, log: &Log, from: Offset, end: Offset) -> Result<(), St
     if from >= end {
         return Ok(());
     }
-    let (mut wanted, mut found) = (known.range(from, end), log.range(from, end));
+    let mut wanted = known.range(from, end);
+    let mut found = log.range(from, end);
     // Batches are compared whole, and retention may have deleted the first expected batches from
     // the log, so skip those.
     if wanted.len() > found.len() && log.log_start > 0 {

@@ -97,7 +97,8 @@ impl World {
             return;
         };
         let member = &mut self.members.list[which];
-        let (id, client) = ((group(), consumer(&member.name)), member.client());
+        let id = (group(), consumer(&member.name));
+        let client = member.client();
         let request = match (client.generation, self.rng.below(10)) {
             (_, 4..7) => return self.member_reads(which),
             (Some(generation), 0..4)
@@ -155,7 +156,9 @@ impl World {
     }
 
     fn kafka_join(&mut self, which: usize, process: Process) -> Option<Request> {
-        let (image, topics, now) = (self.image()?, self.shared_topics(), self.now);
+        let image = self.image()?;
+        let topics = self.shared_topics();
+        let now = self.now;
         let member = &mut self.members.list[which];
         let client = member.client();
         // A broker that does not know a member cannot protect the partitions that the member keeps
@@ -163,10 +166,8 @@ impl World {
         let is_known = client
             .joined
             .is_some_and(|(at, since)| at == process && now < since + 50_000);
-        let (keeps, revoked) = (
-            client.cooperative && is_known,
-            std::mem::take(&mut client.revoked),
-        );
+        let keeps = client.cooperative && is_known;
+        let revoked = std::mem::take(&mut client.revoked);
         client.generation = None;
         member.owned.retain(|at, _| keeps && !revoked.contains(at));
         let subscribed = |topic: TopicId| {
@@ -183,7 +184,8 @@ impl World {
             })
         };
         let topics = topics.into_iter().map(subscribed).collect::<Option<_>>()?;
-        let (member, protocol) = ((group(), consumer(&member.name)), "range".to_owned());
+        let member = (group(), consumer(&member.name));
+        let protocol = "range".to_owned();
         Some(Request::Join {
             member,
             protocol,
@@ -209,13 +211,12 @@ impl World {
     }
 
     fn kafka_send(&mut self, which: usize, process: Process, request: Request, delay_ms: u64) {
-        let (ticket, members) = (self.clients.ticket(), &mut self.members);
+        let ticket = self.clients.ticket();
+        let members = &mut self.members;
         members.list[which].waiting = Some((ticket.0, self.now));
-        let (name, told, committed) = (
-            members.list[which].name.clone(),
-            members.told.clone(),
-            BTreeMap::new(),
-        );
+        let name = members.list[which].name.clone();
+        let told = members.told.clone();
+        let committed = BTreeMap::new();
         let sent = Sent {
             name,
             request: request.clone(),
@@ -275,10 +276,8 @@ impl World {
         let Some(running) = running else {
             return Ok(());
         };
-        let (now, image) = (
-            running.clock.local(self.now),
-            running.control.image().cloned(),
-        );
+        let now = running.clock.local(self.now);
+        let image = running.control.image().cloned();
         let partitions =
             |id: TopicId| u32::try_from(image.as_ref()?.topics.get(&id)?.partitions.len()).ok();
         self.note(process.0, "kafka", 0, || format!("{input:?}"));
@@ -302,8 +301,8 @@ impl World {
                         GroupRequest::Join(join) => Some(join.topic),
                         _ => None,
                     };
-                    let (ticket, deadline) =
-                        (self.clients.ticket(), self.now + delay_ms + TIMEOUT_MS);
+                    let ticket = self.clients.ticket();
+                    let deadline = self.now + delay_ms + TIMEOUT_MS;
                     self.members.kafka.asked.insert(
                         ticket,
                         Asked {
@@ -392,7 +391,8 @@ impl World {
         generation: i32,
         sent: &Sent,
     ) -> Checked {
-        let (void, now) = (self.groups_are_excused(), self.now);
+        let void = self.groups_are_excused();
+        let now = self.now;
         let members = &mut self.members;
         let Request::Join {
             member: id, topics, ..
@@ -407,10 +407,8 @@ impl World {
         for (&Subscribed { topic, .. }, (_, partitions)) in topics.iter().zip(assignment.topics) {
             for partition in partitions {
                 let at = TopicPartition { topic, partition };
-                let (committed, least) = (
-                    sent.committed[&at],
-                    sent.told.get(&at).copied().unwrap_or(-1),
-                );
+                let committed = sent.committed[&at];
+                let least = sent.told.get(&at).copied().unwrap_or(-1);
                 ensure(void || committed >= least, Invariant::G2, || {
                     format!(
                         "{least} of partition {at} was reported before {sent:?}, then {committed}"
@@ -429,8 +427,10 @@ impl World {
             }
         }
         let client = members.list[which].client();
-        (client.generation, client.joined) = (Some(generation), Some((process, sent.at)));
-        (client.must_join, client.revoked) = (!revoked.is_empty(), revoked);
+        client.generation = Some(generation);
+        client.joined = Some((process, sent.at));
+        client.must_join = !revoked.is_empty();
+        client.revoked = revoked;
         Ok(())
     }
 }

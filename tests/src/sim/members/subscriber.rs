@@ -63,7 +63,9 @@ impl World {
         ask: &Ask,
         result: Result<Assigned, GroupError>,
     ) -> Checked {
-        let (void, now, topics) = (self.groups_are_excused(), self.now, self.shared_topics());
+        let void = self.groups_are_excused();
+        let now = self.now;
+        let topics = self.shared_topics();
         let members = &mut self.members;
         let (epoch, partitions) = match result {
             Ok(Assigned {

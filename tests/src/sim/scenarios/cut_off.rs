@@ -43,7 +43,8 @@ pub(super) fn no_reader_is_stranded(world: &mut World, partition: TopicPartition
 
 /// A random broker cannot send, cannot receive, or can do neither.
 pub(super) fn broker_is_cut_off(world: &mut World) -> Flow {
-    let (cast, broker) = (cast(world)?, someone(world));
+    let cast = cast(world)?;
+    let broker = someone(world);
     let direction = world.rng.below(3);
     for peer in world.ids() {
         match direction {

@@ -129,10 +129,8 @@ pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
         new_leader(world, partition, leader)?;
     }
 
-    let (older, end) = (
-        world.disk_of(second).durable.clone(),
-        world.committed_end(partition),
-    );
+    let older = world.disk_of(second).durable.clone();
+    let end = world.committed_end(partition);
     world.network.no_rule();
     let committed = world.run_until(5_000, |world| world.committed_end(partition) > end)?;
     let members = isr(world, partition);
@@ -172,7 +170,8 @@ pub(super) fn damage_storm(world: &mut World) -> Flow {
     begin(world)?;
     world.start_clients((5, 25));
     world.crash_rate = 20;
-    let (damaged, lost_at) = (someone(world), world.rng.between((5, 25)));
+    let damaged = someone(world);
+    let lost_at = world.rng.between((5, 25));
     let copied_at = lost_at - world.rng.between((1, 5));
     let mut older = None;
     for round in 0..30 {

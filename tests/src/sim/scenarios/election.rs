@@ -128,7 +128,8 @@ pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
         let grants = world.network.take_held();
         world.network.no_rule();
         if let Some(grant) = grants.first() {
-            let (granter, candidate) = (grant.from, grant.to);
+            let granter = grant.from;
+            let candidate = grant.to;
             world.kill(granter);
             world.kill(candidate);
             world.start(controller);
@@ -149,7 +150,8 @@ pub(super) fn double_vote_same_epoch(world: &mut World) -> Flow {
         world.run_for(300)?;
         world.kill(old);
         let rest: Vec<_> = world.ids().into_iter().filter(|id| *id != old).collect();
-        let (one, other) = (rest[rest.len() - 1], rest[rest.len() - 2]);
+        let one = rest[rest.len() - 1];
+        let other = rest[rest.len() - 2];
         world.network.isolate(one, [other]);
         world.network.delay = (10, 60);
         force_probes(world);
@@ -267,7 +269,8 @@ pub(super) fn act_before_commit(world: &mut World) -> Flow {
         let old = controller_but(world, None)?;
         world.run_for(500)?;
         let others: Vec<_> = world.ids().into_iter().filter(|id| *id != old).collect();
-        let (victim, witness) = (others[0], others[1]);
+        let victim = others[0];
+        let witness = others[1];
         world.network.rule(move |packet| {
             if packet.to == witness {
                 Verdict::Pass

@@ -48,7 +48,8 @@ pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     acts_until(world, 1, "took over and committed", |world| {
         world.members.owns(1, partition) && world.members.told(partition) >= 5
     })?;
-    let (fenced, mut asked) = (world.members.fenced, None);
+    let fenced = world.members.fenced;
+    let mut asked = None;
     world.run_until(CONVERGE_MS, |world| {
         let leader = world
             .groups_partition()
@@ -153,10 +154,8 @@ pub(super) fn kafka_subscribers_rebalance(world: &mut World) -> Flow {
 
 /// The ordinary mix of faults, with both of Kafka's protocols and another consumer in one group.
 pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
-    (
-        world.members.kafka.of_three,
-        world.members.subscribers_of_three,
-    ) = (1, 1);
+    world.members.kafka.of_three = 1;
+    world.members.subscribers_of_three = 1;
     ordinary(world)
 }
 

@@ -14,7 +14,8 @@ const PARTITIONS: u32 = 90;
 pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
     let topic = world.create_topic("idle", PARTITIONS, 3, 2)?;
     let cast = cast(world)?;
-    let (partition, old) = (cast.partition, cast.leader);
+    let partition = cast.partition;
+    let old = cast.leader;
     world.run_for(3_000)?;
     trim(world, old, partition);
     within(world, 200, "the followers learn the log start", |world| {

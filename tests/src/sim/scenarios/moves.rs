@@ -72,7 +72,8 @@ pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
 /// progress that the follower reported before the move.
 pub(super) fn replica_moved_away_and_back(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
-    let (leader, follower) = (held[0], held[1]);
+    let leader = held[0];
+    let follower = held[1];
     for _ in 0..3 {
         move_to(world, partition, &[leader, others[0]])?;
         publish_five(world, partition)?;

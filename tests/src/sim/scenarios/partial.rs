@@ -101,7 +101,8 @@ pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
 /// A random broker's syncs take half a second, and publishes must stay fast. When another broker
 /// dies, the slow broker must rejoin the ISR, because the partition now needs it.
 pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
-    let (cast, broker) = (cast(world)?, someone(world));
+    let cast = cast(world)?;
+    let broker = someone(world);
     world.slow_syncs(broker, 500);
     run_under_load(world, cast.partition, RECOVERY_MS, |_| {})?;
     stays_fast(world, cast.partition)?;
@@ -124,10 +125,8 @@ pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
 /// controller then dies, it must be replaced only once.
 pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    let (before, sync_ms) = (
-        world.image().map(|image| image.at),
-        world.rng.between((300, 900)),
-    );
+    let before = world.image().map(|image| image.at);
+    let sync_ms = world.rng.between((300, 900));
     world
         .ids()
         .into_iter()
@@ -192,7 +191,8 @@ fn starts_serving(world: &mut World) -> Flow {
 /// A follower's disk is slow for six seconds, then fast for six, ten times.
 pub(super) fn disk_is_slow_again_and_again(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    let (mut returns, mut was_in_sync) = (0, true);
+    let mut returns = 0;
+    let mut was_in_sync = true;
     for sync_ms in [500, 0].repeat(10) {
         world.slow_syncs(cast.follower, sync_ms);
         run_under_load(world, cast.partition, 6_000, |world| {
@@ -255,7 +255,8 @@ pub(super) fn one_link_is_cut(world: &mut World) -> Flow {
 
 /// A random broker runs for only a fifth of each second.
 pub(super) fn one_broker_is_starved(world: &mut World) -> Flow {
-    let (cast, broker) = (cast(world)?, someone(world));
+    let cast = cast(world)?;
+    let broker = someone(world);
     for second in 0..30 {
         world.pause(broker, 800, false);
         if second * 1_000 >= RECOVERY_MS {

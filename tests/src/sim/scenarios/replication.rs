@@ -341,7 +341,8 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
 
 /// A former leader returns with more unreplicated records than the new leader has written.
 pub(super) fn unconfirmed_suffix_is_truncated(world: &mut World) -> Flow {
-    let (on_old, on_new) = (world.rng.between((3, 6)), world.rng.between((1, 3)));
+    let on_old = world.rng.between((3, 6));
+    let on_new = world.rng.between((1, 3));
     diverge(world, on_old, on_new)
 }
 

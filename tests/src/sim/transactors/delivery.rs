@@ -162,7 +162,8 @@ impl World {
             }
             Message::Append(ticket, partition, batch, number) => {
                 let (producer, _) = batch.transaction().expect("it belongs to a transaction");
-                let (checks, start) = (&self.transactors.checks, self.logs.start(partition));
+                let checks = &self.transactors.checks;
+                let start = self.logs.start(partition);
                 if !number.is_some_and(|number| {
                     checks.is_forgotten((partition, producer.id), number, start)
                 }) {
@@ -230,7 +231,8 @@ impl World {
         else {
             return;
         };
-        let (broker, marker) = (*broker, ending.marker);
+        let broker = *broker;
+        let marker = ending.marker;
         if !self.nodes[&broker].runs(*process) {
             self.transactors.writers.remove(&writer);
             return;

@@ -59,7 +59,8 @@ fn ensure_open(work: &Value, destination: &str) -> Result<()> {
 }
 
 async fn at_every_role(check: impl AsyncFn(&World, u32, Fixture) -> Result<()>) {
-    let (world, mut results) = (World::get().await, Vec::new());
+    let world = World::get().await;
+    let mut results = Vec::new();
     for role in Role::ALL {
         let checked = check(&world, world.broker(role), world.fixture().await.unwrap()).await;
         results.push(checked.with_context(|| format!("at {role:?}")));
@@ -70,7 +71,8 @@ async fn at_every_role(check: impl AsyncFn(&World, u32, Fixture) -> Result<()>) 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_stop_when_the_grant_for_their_topic_is_revoked() {
     at_every_role(async |world, via, fixture| {
-        let (topic, letters) = (fixture.topic.as_str(), fixture.fill("{new}"));
+        let topic = fixture.topic.as_str();
+        let letters = fixture.fill("{new}");
         world.create_topic(&letters, false).await?;
         let grants = [
             ("topics", letters.as_str(), PUBLISH),
@@ -135,7 +137,8 @@ async fn reading_a_topic_never_creates_the_dead_letter_topic_of_its_dead_letter_
 #[tokio::test(flavor = "multi_thread")]
 async fn redirecting_dead_letters_needs_read_on_the_topic_and_the_group() {
     at_every_role(async |world, via, fixture| {
-        let (own, before) = (fixture.fill("{new}"), world.snapshot(&fixture).await?);
+        let own = fixture.fill("{new}");
+        let before = world.snapshot(&fixture).await?;
         let settings = json!({"topic": fixture.topic, "dead_letter_topic": own});
         for (topic, group, status) in [
             (ALL & !READ, ALL, 403),
@@ -172,15 +175,11 @@ async fn dead_letters_overwrite_keys_of_a_compacted_topic_only_with_a_publish_gr
     at_every_role(async |world, via, fixture| {
         let (topic, letters) = (fixture.topic.as_str(), fixture.fill("{topic}.dead"));
         world.create_topic(&letters, true).await?;
-        let (source, group) = (
-            ("topics", topic, READ),
-            ("groups", fixture.group.as_str(), ALL),
-        );
+        let source = ("topics", topic, READ);
+        let group = ("groups", fixture.group.as_str(), ALL);
         let worker = Account::create(world, &[source, group]).await?.caller;
-        let (configure, settings) = (
-            fixture.fill("PATCH /groups/{group}"),
-            json!({"topic": topic, "dead_letter_topic": letters}),
-        );
+        let configure = fixture.fill("PATCH /groups/{group}");
+        let settings = json!({"topic": topic, "dead_letter_topic": letters});
         // The worker has no grant for the dead-letter topic. The broker may reject or accept this
         // setting, but must not write to that topic for the worker.
         worker.send(via, &configure, &settings).await?;

@@ -55,7 +55,8 @@ struct Case {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_request_ends_without_a_record_when_its_right_is_revoked() {
     use Wait::{GroupStream, KafkaFetch, KafkaHeartbeat, Poll, Read, Stream, Take};
-    let (world, mut results) = (World::get().await, Vec::new());
+    let world = World::get().await;
+    let mut results = Vec::new();
     for wait in [
         Take,
         Poll,
@@ -93,14 +94,13 @@ async fn a_waiting_request_ends_without_a_record_when_its_right_is_revoked() {
 
 impl Case {
     async fn check(self, world: &World) -> Result<()> {
-        let (mut fixture, via) = (world.fixture().await?, world.broker(self.role));
+        let mut fixture = world.fixture().await?;
+        let via = world.broker(self.role);
         let to_end = fixture.json(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#);
         world.admin.call(via, "POST /commit", &to_end).await?;
         // The first grant is the one to be revoked.
-        let (topic, group) = (
-            ("topics", fixture.topic.as_str(), READ),
-            ("groups", fixture.group.as_str(), READ),
-        );
+        let topic = ("topics", fixture.topic.as_str(), READ);
+        let group = ("groups", fixture.group.as_str(), READ);
         let grants = match self.loss {
             Loss::Token => vec![("topics groups", "team.*", READ)],
             Loss::TopicGrant => vec![topic, group],
@@ -280,10 +280,8 @@ impl Case {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_account_token_stops_working_when_its_signing_key_is_removed() -> Result<()> {
     let world = World::get().await;
-    let (old, new) = (
-        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
-        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
-    );
+    let old = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let new = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let set_keys = async |keys: &[&KeyPair]| {
         let keys: Vec<_> = keys.iter().map(|key| public_key(key)).collect();
         world

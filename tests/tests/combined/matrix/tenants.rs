@@ -114,10 +114,8 @@ async fn member_of(world: &World, prefix: &str) -> Result<Caller> {
     let name = world.unique("tenant");
     let tenant =
         json!({"prefix": prefix, "members": {"service_accounts": [format!("shop/{name}")]}});
-    let (path, member) = (
-        format!("/admin/tenants/{name}"),
-        world.service_account(&name),
-    );
+    let path = format!("/admin/tenants/{name}");
+    let member = world.service_account(&name);
     world.admin.call(1, &format!("PUT {path}"), &tenant).await?;
     member
         .everywhere(&path, |found| found.status == 200)

@@ -144,8 +144,10 @@ impl World {
     }
 
     pub(super) async fn fixture(&self) -> Result<Fixture> {
-        let (prefix, leader) = (self.unique("team") + ".", self.broker(Role::Leader));
-        let (topic, group) = (format!("{prefix}topic"), format!("{prefix}group"));
+        let prefix = self.unique("team") + ".";
+        let leader = self.broker(Role::Leader);
+        let topic = format!("{prefix}topic");
+        let group = format!("{prefix}group");
         self.create_topic(&topic, false).await?;
         let records = json!({"records": [{"value": SECRET_VALUE}, {"value": SECRET_VALUE}]});
         let content = self
@@ -242,11 +244,10 @@ impl Fixture {
             Api::CreatePartitions => (self.topic.clone(), 2),
             _ => (self.topic.clone(), 0),
         };
-        let (offset, broker) = (
-            (api == Api::DeleteRecords).into(),
-            self.other_broker.cast_signed(),
-        );
-        let (group, records) = (self.group.clone(), [Record::of("1")]);
+        let offset = (api == Api::DeleteRecords).into();
+        let broker = self.other_broker.cast_signed();
+        let group = self.group.clone();
+        let records = [Record::of("1")];
         let batch = match self.producer {
             Some((id, epoch)) => encode_in_transaction(
                 &records,

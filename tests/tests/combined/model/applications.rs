@@ -193,7 +193,8 @@ impl Run {
     /// Pauses a queue, checks that it delivers nothing and reports no backlog, and resumes it.
     pub(super) async fn pause(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
-        let (name, group) = (&model.name, &model.queues[queue].group);
+        let name = &model.name;
+        let group = &model.queues[queue].group;
         let patch = format!("PATCH /groups/{group}");
         self.caller
             .call(self.via, &patch, &json!({"topic": name, "paused": true}))
@@ -222,7 +223,8 @@ impl Run {
     /// Compares the list of open jobs, and the total lag, with the model.
     pub(super) async fn check_jobs(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
-        let (name, group) = (&model.name, &model.queues[queue].group);
+        let name = &model.name;
+        let group = &model.queues[queue].group;
         let page = self
             .caller
             .get(self.via, &format!("/groups/{group}/jobs?topic={name}"))
@@ -263,8 +265,10 @@ impl Run {
     /// that are already redriven.
     pub(super) async fn redrive(&mut self, topic: usize, queue: usize) -> Result<()> {
         let pending = self.check_dead_letters(topic, queue).await?;
-        let (model, letters) = (&self.topics[topic], &self.topics[topic + TOPICS]);
-        let (name, group) = (model.name.clone(), model.queues[queue].group.clone());
+        let model = &self.topics[topic];
+        let letters = &self.topics[topic + TOPICS];
+        let name = model.name.clone();
+        let group = model.queues[queue].group.clone();
         let operation = format!("POST /groups/{group}/redrive");
         let request = |positions: &BTreeSet<Position>| {
             let ids = positions
@@ -278,10 +282,8 @@ impl Run {
         let Some(position) = newest else {
             return Ok(());
         };
-        let (letter, body) = (
-            letters.record(position).clone(),
-            request(&[position].into()),
-        );
+        let letter = letters.record(position).clone();
+        let body = request(&[position].into());
         let headers = &letter.http["headers"];
         let is_skipped =
             headers["dead-letter-compacted"] == "true" || (letter.is_huge() && !model.allows_huge);
@@ -289,7 +291,8 @@ impl Run {
             .as_str()
             .context("no partition")?
             .parse()?;
-        let (partition, is_compacted) = (origin % model.partitions.len(), model.compact);
+        let partition = origin % model.partitions.len();
+        let is_compacted = model.compact;
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
@@ -344,14 +347,17 @@ impl Run {
         topic: usize,
         queue: usize,
     ) -> Result<Vec<Position>> {
-        let (model, letters) = (&self.topics[topic], &self.topics[topic + TOPICS]);
-        let (name, queue) = (model.name.as_str(), &model.queues[queue]);
+        let model = &self.topics[topic];
+        let letters = &self.topics[topic + TOPICS];
+        let name = model.name.as_str();
+        let queue = &model.queues[queue];
         let mut expected = letters.positions();
         expected.retain(|position| {
             letters.record(*position).failed_in() == Some((name, &queue.group))
                 && !queue.redriven.contains(position)
         });
-        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        let mut listed = Vec::new();
+        let mut after = Some(String::new());
         while let Some(cursor) = after {
             let path = format!("/groups/{}/dead-letters?topic={name}{cursor}", queue.group);
             let page = self.caller.get(self.via, &path).await?;

@@ -52,7 +52,8 @@ impl Run {
     /// Polls as the only member of the consumer group, which must continue after the committed
     /// offsets.
     pub(super) async fn poll(&self, topic: usize) -> Result<()> {
-        let (model, group) = (&self.topics[topic], &self.group);
+        let model = &self.topics[topic];
+        let group = &self.group;
         let next = |partition| model.commits.get(&partition).map_or(0, |(next, _)| *next);
         let is_behind = model
             .positions()
@@ -95,7 +96,8 @@ impl Run {
                 .await?;
             let mut from = Reader::new(&found.body, false);
             skip_to_first_partition(&mut from)?;
-            let (offset, metadata) = (from.i64()?, from.nullable_string()?.unwrap_or_default());
+            let offset = from.i64()?;
+            let metadata = from.nullable_string()?.unwrap_or_default();
             let found = (
                 found.code,
                 usize::try_from(offset)
@@ -147,10 +149,8 @@ impl Run {
         let Some((partition, offset)) = self.topics[topic].pick(pick) else {
             return Ok(());
         };
-        let (commit, count) = (
-            self.commit_request(topic, (partition, offset))?,
-            self.topics[topic].partitions.len(),
-        );
+        let commit = self.commit_request(topic, (partition, offset))?;
+        let count = self.topics[topic].partitions.len();
         let all: Vec<i32> = (0..count.try_into()?).collect();
         let id = if membership == Membership::Subscriber {
             "member"
@@ -306,14 +306,13 @@ impl Member {
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], false);
-        let (code, generation, _assignor, _leader) = (
-            from.i16()?,
-            from.i32()?,
-            from.nullable_string()?,
-            from.string()?,
-        );
+        let code = from.i16()?;
+        let generation = from.i32()?;
+        let _assignor = from.nullable_string()?;
+        let _leader = from.string()?;
         if [0, MEMBER_ID_REQUIRED].contains(&code) {
-            (self.id, self.epoch) = (from.string()?.to_owned(), generation);
+            self.id = from.string()?.to_owned();
+            self.epoch = generation;
         }
         ensure!(code == 0, "JoinGroup returned error code {code}");
         let shares = (self.membership == Membership::ClientAssigned)
@@ -354,11 +353,9 @@ impl Member {
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], true);
-        let (code, _message, _id) = (
-            from.i16()?,
-            from.nullable_string()?,
-            from.nullable_string()?,
-        );
+        let code = from.i16()?;
+        let _message = from.nullable_string()?;
+        let _id = from.nullable_string()?;
         if topic.is_none() && [0, UNKNOWN_MEMBER_ID].contains(&code) {
             return Ok(Vec::new());
         }
@@ -366,8 +363,10 @@ impl Member {
             code == 0,
             "ConsumerGroupHeartbeat returned error code {code}"
         );
-        let (epoch, _interval_ms, _has_assignment, _topics) =
-            (from.i32()?, from.i32()?, from.i8()?, from.i8()?);
+        let epoch = from.i32()?;
+        let _interval_ms = from.i32()?;
+        let _has_assignment = from.i8()?;
+        let _topics = from.i8()?;
         self.epoch = epoch;
         Ok(from
             .uuid()
@@ -392,8 +391,10 @@ impl Member {
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], true);
-        let (_topics, _name, _partitions, _index) =
-            (from.i8()?, from.string()?, from.i8()?, from.i32()?);
+        let _topics = from.i8()?;
+        let _name = from.string()?;
+        let _partitions = from.i8()?;
+        let _index = from.i32()?;
         let code = from.i16()?;
         ensure!(code == 0, "OffsetCommit returned error code {code}");
         Ok(())

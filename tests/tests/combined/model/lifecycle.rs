@@ -369,10 +369,8 @@ impl Run {
         // Wait for the pending delayed record if its partition may end in transaction markers.
         // Otherwise, whether those markers are restored would depend on when the record arrives.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
-            let (model, log) = (
-                &self.topics[*topic],
-                &self.topics[*topic].partitions[*partition],
-            );
+            let model = &self.topics[*topic];
+            let log = &self.topics[*topic].partitions[*partition];
             model.compact || log.visible_end() < log.records.len()
         };
         if self.delayed.as_ref().is_some_and(is_uncertain) {

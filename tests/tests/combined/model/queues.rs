@@ -63,10 +63,8 @@ impl Run {
         position: Position,
         job: &Value,
     ) -> Result<()> {
-        let (model, receipt) = (
-            &mut self.topics[topic],
-            job["receipt"].as_str().context("no receipt")?,
-        );
+        let model = &mut self.topics[topic];
+        let receipt = job["receipt"].as_str().context("no receipt")?;
         ensure!(
             self.receipts.insert((topic, queue, receipt.to_owned())),
             "the receipt {receipt} is not new"
@@ -177,8 +175,10 @@ impl Run {
         attempts: u64,
     ) -> Result<()> {
         self.check_queue(topic, queue).await?;
-        let (model, letters) = (&self.topics[topic], topic + TOPICS);
-        let (record, partitions) = (model.record(job).clone(), model.partitions.len());
+        let model = &self.topics[topic];
+        let letters = topic + TOPICS;
+        let record = model.record(job).clone();
+        let partitions = model.partitions.len();
         let history = [
             ("group", model.queues[queue].group.clone()),
             ("topic", model.name.clone()),
@@ -321,10 +321,8 @@ impl Run {
     /// written.
     pub(super) async fn check_queue(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
-        let (in_flight, (least, greatest)) = (
-            model.queues[queue].in_flight().len(),
-            model.queue_lag(queue),
-        );
+        let in_flight = model.queues[queue].in_flight().len();
+        let (least, greatest) = model.queue_lag(queue);
         until(
             &format!(
                 "{} has {in_flight} jobs in flight, and lag {least} to {greatest}",

@@ -312,7 +312,8 @@ impl Expected {
 
     pub(super) fn check_http(&self, found: &Value) -> Result<()> {
         for field in ["key", "key_encoding", "value", "value_encoding", "headers"] {
-            let (found, expected) = (&found[field], &self.http[field]);
+            let found = &found[field];
+            let expected = &self.http[field];
             ensure!(
                 found == expected,
                 "{field} is {:.400}, not {:.400}",

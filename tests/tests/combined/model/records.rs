@@ -141,7 +141,8 @@ impl Run {
         mut record: Expected,
         found: &Value,
     ) -> Result<()> {
-        let (topic, (partition, offset)) = (&mut self.topics[topic], position_of(found)?);
+        let topic = &mut self.topics[topic];
+        let (partition, offset) = position_of(found)?;
         let end = topic.partitions[partition].records.len();
         ensure!(
             offset == end,
@@ -287,7 +288,8 @@ impl Run {
     pub(super) async fn read_all(&self) -> Result<()> {
         for (index, topic) in self.topics.iter().enumerate() {
             for (partition, log) in topic.partitions.iter().enumerate() {
-                let (end, expected) = (self.kafka_end(index, partition).await?, log.records.len());
+                let end = self.kafka_end(index, partition).await?;
+                let expected = log.records.len();
                 ensure!(
                     end == expected,
                     "{}/{partition} ends at {end}, not {expected}",
@@ -327,11 +329,10 @@ impl Run {
         (partition, from): Position,
         offsets: &[usize],
     ) -> Result<()> {
-        let (name, log) = (
-            &self.topics[topic].name,
-            &self.topics[topic].partitions[partition],
-        );
-        let (last, end) = (log.visible().next_back(), log.visible_end());
+        let name = &self.topics[topic].name;
+        let log = &self.topics[topic].partitions[partition];
+        let last = log.visible().next_back();
+        let end = log.visible_end();
         ensure!(
             offsets.last().copied() == last.filter(|last| *last >= from),
             "{name}/{partition} has {offsets:?} of {from}..{end}"
@@ -379,7 +380,9 @@ impl Run {
         from: Position,
         end: usize,
     ) -> Result<Vec<Value>> {
-        let ((partition, mut next), name, mut all) = (from, &self.topics[topic].name, Vec::new());
+        let (partition, mut next) = from;
+        let name = &self.topics[topic].name;
+        let mut all = Vec::new();
         until("the records", async || {
             while next < end {
                 let path = format!(
@@ -398,12 +401,11 @@ impl Run {
     }
 
     async fn read_kafka(&self, topic: usize, from: Position) -> Result<Vec<usize>> {
-        let (model, mut next_broker) = (&self.topics[topic], self.brokers());
-        let (partition, start, log) = (
-            from.0.try_into()?,
-            from.1.try_into()?,
-            &model.partitions[from.0],
-        );
+        let model = &self.topics[topic];
+        let mut next_broker = self.brokers();
+        let partition = from.0.try_into()?;
+        let start = from.1.try_into()?;
+        let log = &model.partitions[from.0];
         let all = if log.records.iter().all(Expected::is_visible) {
             until("the Kafka records", async || {
                 self.caller

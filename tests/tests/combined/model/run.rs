@@ -216,7 +216,8 @@ impl Run {
     }
 
     pub(super) fn request(&self, topic: usize, partition: usize) -> Request {
-        let (topic, group) = (self.topics[topic].name.clone(), self.group.clone());
+        let topic = self.topics[topic].name.clone();
+        let group = self.group.clone();
         Request {
             topic,
             group,

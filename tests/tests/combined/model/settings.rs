@@ -60,7 +60,8 @@ impl Run {
             });
             let response = response.await?;
             let mut from = Reader::new(&response[8..], false);
-            let (code, message) = (from.i16()?, from.nullable_string()?);
+            let code = from.i16()?;
+            let message = from.nullable_string()?;
             ensure!(code == 0, "error code {code}: {message:?}");
             Ok(())
         })
@@ -81,11 +82,10 @@ impl Run {
         partition: usize,
         batch: &[Expected],
     ) -> Result<bool> {
-        let (model, record) = (&self.topics[topic], &batch[0]);
-        let (is_too_large, other) = (
-            record.is_huge() && !model.allows_huge,
-            (partition + 1) % model.partitions.len(),
-        );
+        let model = &self.topics[topic];
+        let record = &batch[0];
+        let is_too_large = record.is_huge() && !model.allows_huge;
+        let other = (partition + 1) % model.partitions.len();
         let is_misplaced = model.murmur2 && record.kafka.key.is_some() && other != partition;
         match protocol {
             Protocol::Http if is_too_large || is_misplaced => {

@@ -31,10 +31,8 @@ impl Transaction {
 
 impl Run {
     async fn start_producer(&self, version: Version) -> Result<(Transactor, Version)> {
-        let (address, id) = (
-            self.caller.cluster.place(self.via).kafka,
-            format!("{}-writer", self.group),
-        );
+        let address = self.caller.cluster.place(self.via).kafka;
+        let id = format!("{}-writer", self.group);
         Ok((Transactor::init(address, &id, version).await?, version))
     }
 
@@ -104,7 +102,8 @@ impl Run {
                 .offsets
                 .insert((topic, partition), (offset + 1, metadata));
         }
-        (self.transaction.producer, self.transaction.is_open) = (Some((producer, version)), true);
+        self.transaction.producer = Some((producer, version));
+        self.transaction.is_open = true;
         Ok(())
     }
 
@@ -172,7 +171,8 @@ impl Run {
         outcome: Visibility,
     ) -> Result<()> {
         let log = &mut self.topics[topic].partitions[partition];
-        let (from, end) = (log.visible_end(), log.records.len() + 1);
+        let from = log.visible_end();
+        let end = log.records.len() + 1;
         for record in log
             .records
             .iter_mut()

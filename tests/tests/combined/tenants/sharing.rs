@@ -26,7 +26,8 @@ struct Sharing {
 
 impl Sharing {
     async fn new(cluster: &Arc<Cluster>, name: &str) -> Result<Self> {
-        let (admin, topic) = (administrator(cluster), format!("{name}-a.shared"));
+        let admin = administrator(cluster);
+        let topic = format!("{name}-a.shared");
         let accounts = [format!("{name}-b/*"), format!("{name}-c/*")];
         let grant = json!({"service_accounts": accounts, "topics": [topic], "allow": ["publish", "read", "manage"]});
         admin
@@ -72,14 +73,12 @@ impl Sharing {
                 sequence: 0,
             }),
         );
-        let (request, mut via) = (
-            Request {
-                topic: self.topic.clone(),
-                batch,
-                ..Request::default()
-            },
-            0,
-        );
+        let request = Request {
+            topic: self.topic.clone(),
+            batch,
+            ..Request::default()
+        };
+        let mut via = 0;
         until("the leader responds", async || {
             via = via % 3 + 1;
             let response = request
@@ -333,7 +332,8 @@ async fn consumers_without_a_group_have_their_own_offsets_in_each_tenant() -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_continues_where_it_was_without_a_tenant() -> Result<()> {
     let cluster = CLUSTER.get().await;
-    let (it, worker) = (Sharing::new(&cluster, "joining").await?, Some("worker"));
+    let it = Sharing::new(&cluster, "joining").await?;
+    let worker = Some("worker");
     it.fill().await?;
     it.commit(&it.plain, worker, 3).await?;
     let member = tenant(&it.admin, "joining-c", json!({})).await?;
@@ -352,7 +352,8 @@ async fn a_new_member_continues_where_it_was_without_a_tenant() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_and_their_ids_survive_a_restart_and_a_restore() -> Result<()> {
     let cluster = Arc::new(Cluster::ready(settings()).await);
-    let (it, worker) = (Sharing::new(&cluster, "kept").await?, Some("worker"));
+    let it = Sharing::new(&cluster, "kept").await?;
+    let worker = Some("worker");
     tenant(&it.admin, "kept-a", json!({"partitions": 0})).await?;
     assert_eq!(
         [

@@ -48,7 +48,8 @@ async fn start_server() -> Namespace {
         "127.0.0.1:3901".parse().unwrap(),
         "0.0.0.0:3900".parse().unwrap(),
     );
-    let (name, labels) = (json!({"name": "s3"}), json!({"app": "s3"}));
+    let name = json!({"name": "s3"});
+    let labels = json!({"app": "s3"});
     let pod = json!({
         "securityContext": {"runAsNonRoot": true, "runAsUser": 1000, "fsGroup": 1000, "seccompProfile": {"type": "RuntimeDefault"}},
         "containers": [{
@@ -270,8 +271,10 @@ async fn groups_and_queues_continue_after_the_namespace_is_deleted_and_a_schedul
 {
     // The shared release installs the CRDs.
     let _held = release().await;
-    let (server, old) = (start_server().await, install().await);
-    let (orders, jobs) = (Topic::named(&old, "orders"), Topic::named(&old, "jobs"));
+    let server = start_server().await;
+    let old = install().await;
+    let orders = Topic::named(&old, "orders");
+    let jobs = Topic::named(&old, "jobs");
     jobs.publish_many(
         1,
         (0..4).map(|job| json!(format!("{job}{}", "x".repeat(100_000)))),
@@ -304,10 +307,8 @@ async fn groups_and_queues_continue_after_the_namespace_is_deleted_and_a_schedul
         .as_u64()
         .unwrap();
     let second = json_of(&old.namespace, &format!("backup {URL}")).await;
-    let (uploaded, size) = (
-        second["uploaded_bytes"].as_u64().unwrap(),
-        second["bytes"].as_u64().unwrap(),
-    );
+    let uploaded = second["uploaded_bytes"].as_u64().unwrap();
+    let size = second["bytes"].as_u64().unwrap();
     figure(
         "bytes of the first backup, and uploaded by the second",
         (first, uploaded),

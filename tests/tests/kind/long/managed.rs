@@ -128,13 +128,12 @@ async fn topic_on_new_broker(release: &Arc<Release>) -> Topic {
 async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and_controller_are_killed()
  {
     let held = release().await;
-    let (release, three) = (&held.release, held.release.ids());
+    let release = &held.release;
+    let three = held.release.ids();
     let (name, topic) = topic(release, "managed").await;
     Topic::create(release, 1, "spread", "partitions=50&replication_factor=3").await;
-    let (load, witness) = (
-        Load::start(release, &topic, 1, 1),
-        Witness::of(release, &name),
-    );
+    let load = Load::start(release, &topic, 1, 1);
+    let witness = Witness::of(release, &name);
     load.progress(100).await;
     let before = pods(release, &three).await;
     let keep = [

@@ -126,10 +126,8 @@ async fn start_prometheus(release: &Release, rules: &Value) -> String {
     spec["containers"][0]["image"] = IMAGE.into();
     spec["containers"][0]["volumeMounts"] =
         json!([{"name": "config", "mountPath": "/config"}, {"name": "data", "mountPath": "/data"}]);
-    let (metadata, rbac) = (
-        json!({"name": "prometheus"}),
-        "rbac.authorization.k8s.io/v1",
-    );
+    let metadata = json!({"name": "prometheus"});
+    let rbac = "rbac.authorization.k8s.io/v1";
     let items = json!([
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
         {"apiVersion": rbac, "kind": "Role", "metadata": metadata,
@@ -183,10 +181,8 @@ async fn use_cluster(release: &Arc<Release>) {
         .await
         .unwrap()
         .expect(200);
-    let (url, queue) = (
-        format!("{}/groups/workers", release.url(1)),
-        json!({"topic": topic.name}),
-    );
+    let url = format!("{}/groups/workers", release.url(1));
+    let queue = json!({"topic": topic.name});
     Http::new()
         .send("PATCH", &url, Content::json(queue.to_string()))
         .await

@@ -323,10 +323,8 @@ async fn a_listed_namespace_can_be_deleted_and_the_release_upgraded_afterwards()
     .await;
 
     let (unlisted, _) = crate::topic(&held.release, "unlisted").await;
-    let (unlisted, operator) = (
-        format!("pst/{unlisted}"),
-        format!("system:serviceaccount:{OTHER_NAMESPACE}:pubsub-operator"),
-    );
+    let unlisted = format!("pst/{unlisted}");
+    let operator = format!("system:serviceaccount:{OTHER_NAMESPACE}:pubsub-operator");
     let patch = [
         "--as",
         &operator,

@@ -18,11 +18,10 @@ fn text(value: &Value) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keda_sample_is_active_exactly_while_there_is_work() {
-    let (scaled, authentication) = (
-        object("ScaledObject")["spec"].clone(),
-        object("TriggerAuthentication"),
-    );
-    let (trigger, metadata) = (&scaled["triggers"][0], &scaled["triggers"][0]["metadata"]);
+    let scaled = object("ScaledObject")["spec"].clone();
+    let authentication = object("TriggerAuthentication");
+    let trigger = &scaled["triggers"][0];
+    let metadata = &scaled["triggers"][0]["metadata"];
     assert_eq!(
         scaled["scaleTargetRef"]["name"],
         object("Deployment")["metadata"]["name"]
@@ -58,7 +57,8 @@ async fn the_keda_sample_is_active_exactly_while_there_is_work() {
     );
 
     let cluster = CLUSTER.get().await;
-    let (topic, group) = (text(&grant["topics"][0]), text(&grant["groups"][0]));
+    let topic = text(&grant["topics"][0]);
+    let group = text(&grant["groups"][0]);
     create(&cluster, topic).await;
     let token = granted(
         &cluster,

@@ -22,7 +22,8 @@ async fn a_batch_creates_only_the_granted_topics_through_every_broker() {
     )
     .await;
     for id in cluster.ids() {
-        let (mine, other) = (format!("batch.{id}"), format!("batch-other-{id}"));
+        let mine = format!("batch.{id}");
+        let other = format!("batch-other-{id}");
         let taken =
             json!({"name": "batch-owned", "owner": {"uid": "second", "name": "shop/owned"}});
         let mixed = json!([{"name": other}, {"name": mine}, {"name": 7}, taken]);

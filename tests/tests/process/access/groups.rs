@@ -90,13 +90,15 @@ async fn fetch_offset(kafka: &mut Connection, name: &str) -> (i64, i16) {
     let response = response.await.unwrap();
     let mut from = Reader::new(&response, false);
     skip_to_first_partition(&mut from).unwrap();
-    let (offset, _metadata) = (from.i64().unwrap(), from.string().unwrap());
+    let offset = from.i64().unwrap();
+    let _metadata = from.string().unwrap();
     (offset, from.i16().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_members_cannot_be_impersonated_without_the_grants() {
-    let (cluster, name) = (CLUSTER.get().await, "impersonated");
+    let cluster = CLUSTER.get().await;
+    let name = "impersonated";
     committed(&cluster, name).await;
     let topic_only = granted(
         &cluster,
@@ -147,7 +149,8 @@ async fn kafka_members_cannot_be_impersonated_without_the_grants() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_offsets_need_the_grants_of_both_the_group_and_the_topic() {
-    let (cluster, name) = (CLUSTER.get().await, "kafka-offsets");
+    let cluster = CLUSTER.get().await;
+    let name = "kafka-offsets";
     committed(&cluster, name).await;
     for (list, code) in [("groups", TOPIC_DENIED), ("topics", GROUP_DENIED)] {
         let token = granted(
@@ -178,7 +181,8 @@ async fn kafka_offsets_need_the_grants_of_both_the_group_and_the_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
-    let (cluster, name) = (CLUSTER.get().await, "reset-offsets");
+    let cluster = CLUSTER.get().await;
+    let name = "reset-offsets";
     committed(&cluster, name).await;
     let token = granted(
         &cluster,
@@ -186,10 +190,8 @@ async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
         json!({"groups": [name], "allow": ["read", "manage"]}),
     )
     .await;
-    let (reset, named) = (
-        format!("POST /groups/{name}/reset"),
-        json!({"topic": name, "to": "latest"}),
-    );
+    let reset = format!("POST /groups/{name}/reset");
+    let named = json!({"topic": name, "to": "latest"});
     for id in cluster.ids() {
         for body in [&named, &json!({"to": "latest"})] {
             ask_at(&cluster, id, Some(&token), &reset, Some(body))
@@ -234,7 +236,8 @@ async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_dead_letter_topic_other_than_the_default_needs_its_own_grant() {
-    let (cluster, name) = (CLUSTER.get().await, "exact");
+    let cluster = CLUSTER.get().await;
+    let name = "exact";
     create(&cluster, name).await;
     let token = granted(
         &cluster,

@@ -29,7 +29,8 @@ fn resident_mib(cluster: &Cluster, id: u32) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn huge_passwords_are_refused_without_being_kept() {
     let cluster = CLUSTER.get().await;
-    let (address, before) = (cluster.place(2).kafka, resident_mib(&cluster, 2));
+    let address = cluster.place(2).kafka;
+    let before = resident_mib(&cluster, 2);
     for number in 0..12 {
         let password = format!("pst_{number}{}", "x".repeat(15 << 20));
         let outcome = Connection::open(address)
@@ -69,10 +70,8 @@ async fn a_kafka_connection_that_does_not_authenticate_is_closed() {
     let mut authenticated = Connection::authenticated(address, &account("shop/idle"))
         .await
         .unwrap();
-    let (mut idle, mut stalled) = (
-        Connection::open(address).await.unwrap(),
-        Connection::open(address).await.unwrap(),
-    );
+    let mut idle = Connection::open(address).await.unwrap();
+    let mut stalled = Connection::open(address).await.unwrap();
     idle.call(Api::ApiVersions, 0, |to| to).await.unwrap();
     stalled.stream.write_all(&[0, 0, 16, 0, 1]).await.unwrap();
     for mut connection in [idle, stalled] {

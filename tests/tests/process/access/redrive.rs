@@ -23,10 +23,8 @@ async fn a_custom_dead_letter_topic_needs_its_own_grant() {
         Some(&letter),
     )
     .await;
-    let (list, redrive) = (
-        "GET /groups/redrivers/dead-letters?topic=redriven",
-        "POST /groups/redrivers/redrive",
-    );
+    let list = "GET /groups/redrivers/dead-letters?topic=redriven";
+    let redrive = "POST /groups/redrivers/redrive";
     let request = json!({"topic": "redriven"});
     for (name, topics, allow, statuses) in [
         (

@@ -119,7 +119,8 @@ async fn fill(cluster: &Cluster, topic: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_are_restored_by_administrators_only_and_never_overwritten() {
     let (source, target) = tokio::join!(cluster(), cluster());
-    let (root, dir) = (token(Subject::Administrator), TempDir::new().unwrap());
+    let root = token(Subject::Administrator);
+    let dir = TempDir::new().unwrap();
     fill(&source, "shop").await;
     for account in ["kept", "new"] {
         granted(&source, account, &["read"]).await;
@@ -159,7 +160,8 @@ async fn grants_are_restored_by_administrators_only_and_never_overwritten() {
 
 /// Returns the text of all pages of an export.
 async fn export(cluster: &Cluster, via: u32, token: &str, what: &str) -> String {
-    let (mut text, mut next) = (String::new(), Some(0));
+    let mut text = String::new();
+    let mut next = Some(0);
     while let Some(cursor) = next {
         let page = send(
             cluster,
@@ -266,7 +268,8 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
     call(&cluster, "PUT /admin/grants/blind", blind).await;
     let dir = TempDir::new().unwrap();
     let saved = run(&cluster, 1, &user, ("backup", dir.path()), &[]).await;
-    let (manifest, warnings) = (done(&saved), String::from_utf8_lossy(&saved.stderr));
+    let manifest = done(&saved);
+    let warnings = String::from_utf8_lossy(&saved.stderr);
     assert!(
         warnings.contains("not in the backup: grants") && warnings.contains("backup: topic secret"),
         "{warnings}"

@@ -187,7 +187,8 @@ async fn take(cluster: &Cluster, topic: &str) -> Vec<Value> {
 }
 
 async fn delayed(cluster: &Cluster, topic: &str) -> Vec<(Value, Value)> {
-    let (mut all, mut cursor) = (Vec::new(), json!(0));
+    let mut all = Vec::new();
+    let mut cursor = json!(0);
     while !cursor.is_null() {
         let page = call(
             cluster,
@@ -257,10 +258,8 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
             delayed(cluster, topic).await,
         )
     };
-    let (before, grants) = (
-        state(old, "jobs").await,
-        call(old, "GET /admin/grants", Value::Null).await,
-    );
+    let before = state(old, "jobs").await;
+    let grants = call(old, "GET /admin/grants", Value::Null).await;
     assert_eq!((&before.0, before.1.len()), (&json!(2), 1));
     let (id, _) = world.back_up().await;
 
@@ -359,10 +358,8 @@ async fn encrypted_backups_show_nothing_and_open_only_with_their_key() {
     let world = World::start().await;
     world.create(json!({"name": "secret-name"})).await;
     world.publish("secret-name", 1, "secret-value").await;
-    let (key, other) = (
-        format!("{}=", "A".repeat(43)),
-        format!("{}A=", "B".repeat(42)),
-    );
+    let key = format!("{}=", "A".repeat(43));
+    let other = format!("{}A=", "B".repeat(42));
     let with = async |key: &str, line: &str| {
         output(
             world

@@ -36,7 +36,8 @@ fn write_backup(dir: &Path, topics: &[(&str, Vec<Batch>)]) {
         let bytes: Vec<u8> = batches.iter().flat_map(|batch| batch.bytes().to_vec()).collect();
         std::fs::write(dir.join(name), &bytes).unwrap();
         let sha256: String = Sha256::digest(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
-        let (start, end) = (batches[0].base_offset(), batches.last().unwrap().end_offset());
+        let start = batches[0].base_offset();
+        let end = batches.last().unwrap().end_offset();
         json!({
             "name": name, "id": "00000000-0000-0000-0000-000000000001", "partitions": 1,
             "config": {"replication_factor": 3, "min_isr": 2, "retention_ms": 86_400_000},
@@ -118,7 +119,8 @@ async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothin
     let batches: Vec<_> = (100..6_100)
         .map(|offset| batch(offset, ValueKind::Bytes, &[offset as u8; 2_000]))
         .collect();
-    let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let copy = TempDir::new().unwrap();
     write_backup(dir.path(), &[("long", batches.clone())]);
     let restore = ["restore", dir.path().to_str().unwrap(), "-q"];
     let passed = async |offset: u64| {
@@ -255,10 +257,8 @@ async fn a_dead_letter_topic_that_is_created_during_a_backup_is_saved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_can_neither_corrupt_responses_nor_delete_records_nor_exhaust_the_offsets() {
     let cluster = CLUSTER.get().await;
-    let (topic, far) = (
-        Topic::create(&cluster, 1, "kept", "rf=3").await,
-        Topic::create(&cluster, 1, "far", "rf=3").await,
-    );
+    let topic = Topic::create(&cluster, 1, "kept", "rf=3").await;
+    let far = Topic::create(&cluster, 1, "far", "rf=3").await;
     let import = async |topic: &Topic, query: &str, body: &[u8]| {
         let content = Content::of("application/vnd.pubsub.batch", body);
         Http::new()
@@ -296,7 +296,8 @@ async fn an_import_can_neither_corrupt_responses_nor_delete_records_nor_exhaust_
 
 #[tokio::test]
 async fn a_url_is_refused_and_creates_no_directory() {
-    let (cluster, dir) = (CLUSTER.get().await, TempDir::new().unwrap());
+    let cluster = CLUSTER.get().await;
+    let dir = TempDir::new().unwrap();
     for name in ["backup", "restore"] {
         let refused =
             output(command(&cluster.url(1), &[name, "gs://b/x"]).current_dir(dir.path())).await;

@@ -43,12 +43,11 @@ async fn damage_to_one_broker_changes_nothing_that_clients_see() {
 async fn run(seed: usize) {
     let mut rng = StdRng::seed_from_u64(seed as u64);
     let moment = [Moment::AllKilled, Moment::Running, Moment::Stopped][seed % 3];
-    let (victim, key) = (
-        rng.random_range(1..=3),
-        if rng.random() { STORAGE_KEY } else { "" },
-    );
+    let victim = rng.random_range(1..=3);
+    let key = if rng.random() { STORAGE_KEY } else { "" };
     let cluster = start(3, &[FAST_SCRUBBER, ("PUBSUB_STORAGE_KEY", key)]).await;
-    let (data, older) = (cluster.place(victim).data, cluster.dir().join("older"));
+    let data = cluster.place(victim).data;
+    let older = cluster.dir().join("older");
 
     let workload = Workload::create(&cluster).await;
     cluster.sigstop(victim);
@@ -253,7 +252,8 @@ impl Workload {
     }
 
     async fn try_observe(&self, via: u32) -> anyhow::Result<Vec<Value>> {
-        let (http, mut seen) = (Http::new(), Vec::new());
+        let http = Http::new();
+        let mut seen = Vec::new();
 
         // Both records are stored the first time, and deduplicated afterwards.
         let once = || Content::json(r#"{"value": "once"}"#);

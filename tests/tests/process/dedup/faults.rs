@@ -56,10 +56,8 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
             if (sender, number) == (0, 24) {
                 cluster.kill9(leader);
             }
-            let (key, record) = (
-                number.to_string().parse().unwrap(),
-                [NewRecord::json(&number).unwrap()],
-            );
+            let key = number.to_string().parse().unwrap();
+            let record = [NewRecord::json(&number).unwrap()];
             eventually("the publish is acknowledged", WAIT_MAX, async || {
                 Ok(producer.publish_once(&key, &record).await?)
             })

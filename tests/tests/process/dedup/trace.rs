@@ -68,10 +68,8 @@ async fn a_repeat_may_have_another_context() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_context_survives_a_delay_a_retry_a_dead_letter_and_a_redrive() {
     let cluster = CLUSTER.get().await;
-    let (topic, group) = (
-        Topic::create(&cluster, 1, "jobs", "rf=3").await,
-        unique("workers"),
-    );
+    let topic = Topic::create(&cluster, 1, "jobs", "rf=3").await;
+    let group = unique("workers");
     let call = async |method: &str, path: &str, mut request: Value| {
         request["topic"] = json!(topic.name);
         Http::new()

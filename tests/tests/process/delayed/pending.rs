@@ -47,7 +47,8 @@ async fn delete(topic: &Topic, via: u32, rest: &str) -> Answer {
 }
 
 async fn list(topic: &Topic, via: u32, limit: u32) -> Vec<Value> {
-    let (mut records, mut after) = (Vec::new(), String::new());
+    let mut records = Vec::new();
+    let mut after = String::new();
     loop {
         let page = get(topic, via, &format!("?limit={limit}{after}"))
             .await
@@ -262,7 +263,8 @@ async fn more_records_are_cancelled_than_one_commit_takes() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "many", "rf=3").await;
     publish_at(&topic, 1, wall_ms() + HOUR_MS, value(1)).await;
-    let (mut entry, mut cursor) = (Value::Null, json!(0));
+    let mut entry = Value::Null;
+    let mut cursor = json!(0);
     while entry.is_null() {
         let page = Http::new()
             .get(&format!(
@@ -350,10 +352,8 @@ async fn the_client_and_the_command_line_schedule_list_and_cancel() {
         String::from_utf8(output.stdout).unwrap()
     };
     let client = Client::new(&cluster.urls()).unwrap();
-    let (producer, records) = (
-        client.producer(name),
-        [NewRecord::json(&1).unwrap(), NewRecord::json(&2).unwrap()],
-    );
+    let producer = client.producer(name);
+    let records = [NewRecord::json(&1).unwrap(), NewRecord::json(&2).unwrap()];
     let due_ms = wall_ms() + HOUR_MS;
     let at = Due::At(UNIX_EPOCH + Duration::from_millis(due_ms.cast_unsigned()));
     let timed = producer.schedule(&records, at).await.unwrap();

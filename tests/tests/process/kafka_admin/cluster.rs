@@ -22,16 +22,16 @@ async fn describe(
         (Api::DescribeCluster, 2),
         |to| to.i8(0).i8(endpoint_type).i8(fenced.into()),
         |from| {
-            let (code, _endpoint_type, id, controller) =
-                (code(from)?, from.i8()?, from.string()?, from.i32()?);
+            let code = code(from)?;
+            let _endpoint_type = from.i8()?;
+            let id = from.string()?;
+            let controller = from.i32()?;
             assert_eq!(id.is_empty(), code != 0);
             let brokers = from.list(|from| {
-                let (id, _host, port, _rack) = (
-                    from.i32()?,
-                    from.string()?,
-                    from.i32()?,
-                    from.nullable_string()?,
-                );
+                let id = from.i32()?;
+                let _host = from.string()?;
+                let port = from.i32()?;
+                let _rack = from.nullable_string()?;
                 Ok(((id, port, from.bool()?), from.tags()?).0)
             })?;
             assert_eq!(from.i32()?, i32::MIN, "the permissions were not requested");

@@ -133,10 +133,8 @@ async fn partitions_are_added_through_any_broker_unless_the_request_only_validat
             .len()
     };
     for via in cluster.ids() {
-        let (mut kafka, wanted) = (
-            connect(&cluster, via).await,
-            [(&*topic.name, via.cast_signed() + 1, None)],
-        );
+        let mut kafka = connect(&cluster, via).await;
+        let wanted = [(&*topic.name, via.cast_signed() + 1, None)];
         await_partition(&topic, via, (via as usize - 1, "id"), json!(via - 1)).await;
         assert_eq!(
             (add(&mut kafka, &wanted, true).await, count(via).await),
@@ -147,7 +145,8 @@ async fn partitions_are_added_through_any_broker_unless_the_request_only_validat
             (vec![0], via as usize + 1)
         );
     }
-    let (mut kafka, name) = (connect(&cluster, 3).await, &*topic.name);
+    let mut kafka = connect(&cluster, 3).await;
+    let name = &*topic.name;
     let refused: [(&[Increase<'_>], i16); 9] = [
         (&[(name, 4, None)], INVALID_PARTITIONS),
         (&[(name, -1, None)], INVALID_PARTITIONS),
@@ -180,10 +179,8 @@ async fn partitions_are_added_through_any_broker_unless_the_request_only_validat
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reassignment_moves_records_and_a_refused_partition_does_not_stop_the_others() {
     let cluster = CLUSTER.get().await;
-    let (topic, mut kafka) = (
-        create(&cluster, &[1, 2, 3], "rf=1&owner_id=1&partitions=6").await,
-        connect(&cluster, 2).await,
-    );
+    let topic = create(&cluster, &[1, 2, 3], "rf=1&owner_id=1&partitions=6").await;
+    let mut kafka = connect(&cluster, 2).await;
     topic
         .post(
             1,
@@ -228,10 +225,8 @@ async fn moves_are_listed_and_cancelled_by_partition_and_leaders_are_elected_whi
  {
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let outside = open_outside_port(&cluster, 1).await;
-    let (topic, mut kafka) = (
-        create(&cluster, &[1, 2, 3], "rf=1&partitions=2").await,
-        Connection::open(outside).await.unwrap(),
-    );
+    let topic = create(&cluster, &[1, 2, 3], "rf=1&partitions=2").await;
+    let mut kafka = Connection::open(outside).await.unwrap();
     let name = &*topic.name;
     assert_eq!(
         reassign(&mut kafka, name, &[(0, Some(&[3])), (1, Some(&[3]))]).await,
@@ -281,10 +276,8 @@ async fn moves_are_listed_and_cancelled_by_partition_and_leaders_are_elected_whi
 #[tokio::test(flavor = "multi_thread")]
 async fn the_preferred_replica_leads_after_its_election() {
     let cluster = CLUSTER.get().await;
-    let (topic, mut kafka) = (
-        create(&cluster, &[1, 2, 3], "rf=3&owner_id=1").await,
-        connect(&cluster, 3).await,
-    );
+    let topic = create(&cluster, &[1, 2, 3], "rf=3&owner_id=1").await;
+    let mut kafka = connect(&cluster, 3).await;
     assert_eq!(
         reassign(&mut kafka, &topic.name, &[(0, Some(&[2, 3, 1]))]).await,
         [0]

@@ -121,12 +121,11 @@ async fn every_reader_starts_at_an_offset_inside_a_batch_of_either_protocol() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_partition_gets_the_result_that_kafka_gives_and_the_request_is_audited() {
     let cluster = CLUSTER.get().await;
-    let (topic, mut kafka) = (
-        create(&cluster, &[1, 2, 3], "rf=3").await,
-        connect(&cluster, 2).await,
-    );
+    let topic = create(&cluster, &[1, 2, 3], "rf=3").await;
+    let mut kafka = connect(&cluster, 2).await;
     topic.publish_many(1, (0..6).map(Value::from)).await;
-    let (out_of_range, unknown) = ((OFFSET_OUT_OF_RANGE, -1), (UNKNOWN_TOPIC_OR_PARTITION, -1));
+    let out_of_range = (OFFSET_OUT_OF_RANGE, -1);
+    let unknown = (UNKNOWN_TOPIC_OR_PARTITION, -1);
     assert_eq!(
         delete(&mut kafka, &topic.name, &[(1, 0), (0, 3), (-1, 0)]).await,
         [unknown, (0, 3), unknown]

@@ -172,8 +172,9 @@ async fn every_version_of_sasl_authenticate_accepts_both_mechanisms() {
                 (Api::SaslAuthenticate, v),
                 |to| to.bytes(&[message.into()]),
                 |from| {
-                    let (code, _message, _challenge) =
-                        (from.i16()?, from.nullable_string()?, from.bytes()?);
+                    let code = from.i16()?;
+                    let _message = from.nullable_string()?;
+                    let _challenge = from.bytes()?;
                     Ok((code, v == 0 || (1..=3_600_000).contains(&from.i64()?)))
                 },
             );

@@ -60,7 +60,9 @@ async fn fetch(kafka: &mut Connection, v: i16, wanted: Wanted<'_>) -> (i16, i64,
                 );
             }
             read_partition(from, |from| {
-                let (_index, code, high_watermark) = (from.i32()?, from.i16()?, from.i64()?);
+                let _index = from.i32()?;
+                let code = from.i16()?;
+                let high_watermark = from.i64()?;
                 assert_eq!(from.i64()?, high_watermark, "the last stable offset");
                 let _log_start = (v >= 5).then(|| from.i64());
                 let _aborted = from.list(|from| from.i64())?;
@@ -185,10 +187,8 @@ async fn check_minimum(consumer: &mut Connection, producer: &mut Connection, top
 async fn a_response_waits_for_its_minimum_size() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "minimum", "rf=3").await;
-    let (mut consumer, mut producer) = (
-        to_leader(&cluster, &topic).await,
-        to_leader(&cluster, &topic).await,
-    );
+    let mut consumer = to_leader(&cluster, &topic).await;
+    let mut producer = to_leader(&cluster, &topic).await;
     check_minimum(&mut consumer, &mut producer, &topic.name).await;
 }
 
@@ -232,10 +232,8 @@ async fn deleting_the_topic_ends_a_wait_for_the_minimum_size() {
         bytes_min: 1_000,
         wait_ms: FOREVER_MS,
     };
-    let (url, http) = (
-        format!("{}/admin/topics/{}", cluster.url(1), topic.name),
-        Http::new(),
-    );
+    let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
+    let http = Http::new();
     let delete = async {
         http.send("DELETE", &url, Default::default())
             .await

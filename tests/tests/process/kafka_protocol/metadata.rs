@@ -76,7 +76,9 @@ pub(super) async fn describe(kafka: &mut Connection, v: i16, wanted: Wanted<'_>)
 fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
     let _throttle_ms = (v >= 3).then(|| from.i32());
     let brokers = read_list(from, |from| {
-        let (id, _host, _port) = (from.i32()?, from.string()?, from.i32()?);
+        let id = from.i32()?;
+        let _host = from.string()?;
+        let _port = from.i32()?;
         Ok((
             id,
             if v >= 1 {
@@ -89,13 +91,17 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
     let _cluster_id = (v >= 2).then(|| from.string());
     let controller = (v >= 1).then(|| from.i32()).transpose()?;
     let topics = read_list(from, |from| {
-        let (code, name) = (from.i16()?, from.nullable_string()?.map(str::to_owned));
+        let code = from.i16()?;
+        let name = from.nullable_string()?.map(str::to_owned);
         let id = (v >= 10).then(|| from.uuid()).transpose()?;
         let _is_internal = (v >= 1).then(|| from.bool());
         let partitions = read_list(from, |from| {
-            let (_code, _index, leader) = (from.i16()?, from.i32()?, from.i32()?);
+            let _code = from.i16()?;
+            let _index = from.i32()?;
+            let leader = from.i32()?;
             let _leader_epoch = (v >= 7).then(|| from.i32());
-            let (_replicas, _isr) = (from.list(Reader::i32)?, from.list(Reader::i32)?);
+            let _replicas = from.list(Reader::i32)?;
+            let _isr = from.list(Reader::i32)?;
             Ok((
                 leader,
                 if v >= 5 {
@@ -199,7 +205,8 @@ async fn a_topic_is_found_by_its_id() {
         },
     )
     .await;
-    let (id, unknown) = (named.topics[0].id.unwrap(), Uuid::from_u128(7));
+    let id = named.topics[0].id.unwrap();
+    let unknown = Uuid::from_u128(7);
     for v in versions(Api::Metadata).filter(|v| *v >= 10) {
         let found = describe(
             &mut kafka,

@@ -88,7 +88,8 @@ async fn epoch_end(
         |from| {
             let _throttle_ms = from.i32()?;
             read_partition(from, |from| {
-                let (code, _index) = (from.i16()?, from.i32()?);
+                let code = from.i16()?;
+                let _index = from.i32()?;
                 Ok((code, from.i32()?, from.i64()?))
             })
         },
@@ -100,7 +101,8 @@ async fn epoch_end(
 async fn a_search_returns_the_first_record_of_a_time_by_the_producers_timestamps() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "times", "rf=3").await;
-    let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
+    let name = topic.name.as_str();
+    let mut kafka = to_leader(&cluster, &topic).await;
     for timestamp in [0, MAX_TIMESTAMP] {
         assert_eq!(list(&mut kafka, 7, name, timestamp).await, (0, -1, -1));
     }
@@ -194,7 +196,8 @@ async fn the_external_port_asks_the_leader_and_fences_no_epoch() {
 async fn requests_are_fenced_by_leader_epochs_and_offsets_have_those_of_their_records() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "epochs", "rf=3").await;
-    let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
+    let name = topic.name.as_str();
+    let mut kafka = to_leader(&cluster, &topic).await;
     produce_at(&mut kafka, &topic, &[1_000, 2_000]).await;
     let (.., old) = list_in_epoch(&mut kafka, 7, name, (-1, LATEST)).await;
     topic.wait_isr(1, &[1, 2, 3]).await;
@@ -244,7 +247,8 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let topic = Topic::create(&cluster, 1, "unsettled", "rf=3&min_isr=3&wait=ready").await;
-    let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
+    let name = topic.name.as_str();
+    let mut kafka = to_leader(&cluster, &topic).await;
     let leader = topic.leader().await;
     let [stopped, successor] = cluster.others(leader)[..] else {
         panic!("there are three brokers")

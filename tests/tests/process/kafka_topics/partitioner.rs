@@ -75,7 +75,8 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_chooses_as_java_does_and_continues_when_partitions_are_added() {
-    let (cluster, name) = (CLUSTER.get().await, unique("murmur2"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("murmur2");
     pubsub(
         &cluster,
         &[

@@ -22,7 +22,8 @@ const USUAL: Pairs<'static> = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_read_back_unchanged_with_their_sources_and_types() {
-    let (cluster, name) = (CLUSTER.get().await, unique("usual"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("usual");
     let mut admin = Admin::at(&cluster, 2).await;
     let tried = admin
         .create(NewTopic {
@@ -83,8 +84,10 @@ async fn settings_read_back_unchanged_with_their_sources_and_types() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_topic_gets_the_error_code_that_kafka_returns() {
-    let (cluster, name) = (CLUSTER.get().await, unique("invalid"));
-    let (mut admin, valid) = (Admin::at(&cluster, 3).await, NewTopic::new(&name, &[]));
+    let cluster = CLUSTER.get().await;
+    let name = unique("invalid");
+    let mut admin = Admin::at(&cluster, 3).await;
+    let valid = NewTopic::new(&name, &[]);
     for (topic, code, text) in [
         (
             NewTopic {
@@ -328,7 +331,8 @@ async fn a_broker_describes_its_defaults_and_they_cannot_be_set() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_sees_and_changes_the_same_settings_and_keeps_those_that_it_does_not_name() {
-    let (cluster, name) = (CLUSTER.get().await, unique("both"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("both");
     let mut admin = Admin::at(&cluster, 1).await;
     let settings = [
         ("cleanup.policy", "compact"),
@@ -367,7 +371,8 @@ async fn http_sees_and_changes_the_same_settings_and_keeps_those_that_it_does_no
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_and_the_partitioner_survive_backup_and_restore() {
-    let (cluster, name) = (CLUSTER.get().await, unique("saved"));
+    let cluster = CLUSTER.get().await;
+    let name = unique("saved");
     assert_eq!(
         Admin::at(&cluster, 1)
             .await
@@ -389,10 +394,8 @@ async fn settings_and_the_partitioner_survive_backup_and_restore() {
         ],
     )
     .await;
-    let (before, dir) = (
-        described(&cluster, &name).await,
-        tempfile::TempDir::new().unwrap(),
-    );
+    let before = described(&cluster, &name).await;
+    let dir = tempfile::TempDir::new().unwrap();
     let config = &before["config"];
     assert_eq!(
         (

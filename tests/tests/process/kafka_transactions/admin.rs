@@ -26,11 +26,14 @@ pub(super) async fn list(
             to.i64(duration_ms).nullable_string(pattern).tags()
         },
         |from| {
-            let (_throttle_ms, code) = (from.i32()?, from.i16()?);
+            let _throttle_ms = from.i32()?;
+            let code = from.i16()?;
             let unknown = from.list(|from| from.string().map(str::to_owned))?;
             let listed = from.list(|from| {
-                let (id, _producer, state, ()) =
-                    (from.string()?, from.i64()?, from.string()?, from.tags()?);
+                let id = from.string()?;
+                let _producer = from.i64()?;
+                let state = from.string()?;
+                let () = from.tags()?;
                 Ok(format!("{id} {state}"))
             })?;
             Ok((code, [unknown.unwrap(), listed.unwrap()].concat()))
@@ -52,10 +55,14 @@ pub(super) async fn producers(
         |from| {
             let _throttle_ms = from.i32()?;
             first_partition(from, |from| {
-                let (code, _message) = (from.i16()?, from.nullable_string()?);
+                let code = from.i16()?;
+                let _message = from.nullable_string()?;
                 let all = from.list(|from| {
-                    let (id, epoch, sequence) = (from.i64()?, from.i32()?, from.i32()?);
-                    let (_timestamp_ms, _coordinator_epoch) = (from.i64()?, from.i32()?);
+                    let id = from.i64()?;
+                    let epoch = from.i32()?;
+                    let sequence = from.i32()?;
+                    let _timestamp_ms = from.i64()?;
+                    let _coordinator_epoch = from.i32()?;
                     Ok(((id, epoch, sequence, from.i64()?), from.tags()?).0)
                 })?;
                 Ok((code, all.unwrap()))
@@ -88,7 +95,8 @@ pub(super) async fn write_marker(
             .tags()
         },
         |from| {
-            let (_length, _id) = (from.i8()?, from.i64()?);
+            let _length = from.i8()?;
+            let _id = from.i64()?;
             first_partition(from, |from| Ok((from.i16()?, ())))
         },
     );
@@ -104,10 +112,13 @@ async fn describe(client: &mut Client, id: &str) -> (i16, Described) {
         (Api::DescribeTransactions, 0),
         |to| to.list(&[id], |to, id| _ = to.string(id)).tags(),
         |from| {
-            let (_throttle_ms, _length, code, _id) =
-                (from.i32()?, from.i8()?, from.i16()?, from.string()?);
-            let (state, timeout_ms, has_begun) =
-                (from.string()?.to_owned(), from.i32()?, from.i64()? > 0);
+            let _throttle_ms = from.i32()?;
+            let _length = from.i8()?;
+            let code = from.i16()?;
+            let _id = from.string()?;
+            let state = from.string()?.to_owned();
+            let timeout_ms = from.i32()?;
+            let has_begun = from.i64()? > 0;
             let producer = (from.i64()?, from.i16()?);
             let topics = from.list(|from| {
                 Ok((
@@ -168,7 +179,9 @@ async fn a_coordinator_lists_its_own_transactions_by_filters() {
         producer: (id, _),
         ..
     } = producer;
-    let (ids, pattern, shown) = ([id], format!("{name}|other"), format!("{name} Ongoing"));
+    let ids = [id];
+    let pattern = format!("{name}|other");
+    let shown = format!("{name} Ongoing");
     let cases: [(Filter<'_>, i16, &[&str]); 7] = [
         ((&[], &ids, -1, None), 0, &[&shown]),
         (

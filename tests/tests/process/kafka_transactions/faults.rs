@@ -113,7 +113,8 @@ async fn committed_aborted_and_open_transactions_outlast_the_loss_of_all_brokers
 #[tokio::test(flavor = "multi_thread")]
 async fn the_outside_port_serves_transactions_of_every_coordinator_and_leader() {
     let _alone = alone().await;
-    let (cluster, outside) = (Arc::new(Cluster::ready(settings()).await), ports::free());
+    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let outside = ports::free();
     cluster.set_environment(
         1,
         &[("PUBSUB_KAFKA_OUTSIDE_PORT", &outside.port().to_string())],

@@ -32,8 +32,9 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
                     .tags()
             },
             |from| {
-                let (_throttle_ms, code, _message) =
-                    (from.i32()?, from.i16()?, from.nullable_string()?);
+                let _throttle_ms = from.i32()?;
+                let code = from.i16()?;
+                let _message = from.nullable_string()?;
                 Ok((
                     code,
                     (
@@ -63,8 +64,10 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
                 .bytes(&subscription)
         },
         |from| {
-            let (code, generation, _assignor, _leader) =
-                (from.i16()?, from.i32()?, from.string()?, from.string()?);
+            let code = from.i16()?;
+            let generation = from.i32()?;
+            let _assignor = from.string()?;
+            let _leader = from.string()?;
             Ok((code, (from.string()?.to_owned(), generation)))
         },
     );
@@ -155,8 +158,10 @@ async fn a_member_of_the_consumer_protocol_fetches_offsets_only_in_its_current_e
                 .tags()
             },
             |from| {
-                let (_throttle_ms, _groups, _name, _no_topics) =
-                    (from.i32()?, from.i8()?, from.string()?, from.i8()?);
+                let _throttle_ms = from.i32()?;
+                let _groups = from.i8()?;
+                let _name = from.string()?;
+                let _no_topics = from.i8()?;
                 Ok((from.i16()?, ()))
             },
         );

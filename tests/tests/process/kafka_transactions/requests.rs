@@ -14,7 +14,9 @@ fn whole<T>(
     from: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<T, Malformed> {
-    let (_throttle_ms, result, ()) = (from.i32()?, read(from)?, from.tags()?);
+    let _throttle_ms = from.i32()?;
+    let result = read(from)?;
+    let () = from.tags()?;
     assert_eq!(from.i8(), Err(Malformed), "the response ends here");
     Ok(result)
 }

@@ -49,7 +49,8 @@ impl Received {
 }
 
 async fn poll(setup: &Setup, via: u32) -> usize {
-    let (http, mut received) = (Http::new(), Received::new());
+    let http = Http::new();
+    let mut received = Received::new();
     while !received.is_complete() {
         let from: Vec<_> = (0..)
             .zip(received.next)
@@ -78,7 +79,8 @@ async fn poll(setup: &Setup, via: u32) -> usize {
 }
 
 async fn records(setup: &Setup, via: u32) -> usize {
-    let (http, mut received) = (Http::new(), Received::new());
+    let http = Http::new();
+    let mut received = Received::new();
     for partition in 0..PARTITIONS {
         while let from @ ..RECORDS = received.next[partition] {
             let url = setup.topic.url(
@@ -96,7 +98,8 @@ async fn stream(setup: &Setup, via: u32) -> usize {
         .open(&setup.topic.url(via, "stream"), "text/event-stream")
         .await
         .unwrap();
-    let (mut received, mut text) = (Received::new(), String::new());
+    let mut received = Received::new();
+    let mut text = String::new();
     while !received.is_complete() {
         let chunk = response.chunk().await.unwrap().unwrap();
         received.bytes += chunk.len();
@@ -114,7 +117,9 @@ async fn stream(setup: &Setup, via: u32) -> usize {
 }
 
 async fn take(setup: &Setup, via: u32) -> usize {
-    let (http, mut received, mut done) = (Http::new(), Received::new(), Vec::new());
+    let http = Http::new();
+    let mut received = Received::new();
+    let mut done = Vec::new();
     while !received.is_complete() {
         let take = json!({"topic": setup.topic.name, "group_id": format!("via-{via}"), "max_records": 100, "done": done});
         let taken = received.add_response(
@@ -133,7 +138,8 @@ async fn take(setup: &Setup, via: u32) -> usize {
 }
 
 async fn export(setup: &Setup, via: u32) -> usize {
-    let (http, mut bytes) = (Http::new(), 0);
+    let http = Http::new();
+    let mut bytes = 0;
     for partition in 0..PARTITIONS {
         let page = http
             .get(
@@ -150,8 +156,9 @@ async fn export(setup: &Setup, via: u32) -> usize {
 }
 
 async fn kafka(setup: &Setup, address: SocketAddr) -> usize {
-    let (mut kafka, mut next, mut bytes) =
-        (Connection::open(address).await.unwrap(), [0; PARTITIONS], 0);
+    let mut kafka = Connection::open(address).await.unwrap();
+    let mut next = [0; PARTITIONS];
+    let mut bytes = 0;
     while next.iter().any(|next| *next < RECORDS as i64) {
         send_fetch(&mut kafka, &setup.topic.name, &next, 300 << 10).await;
         for (next, batches) in next
@@ -170,7 +177,8 @@ async fn a_lagging_consumer_costs_at_most_three_times_the_bytes_that_it_receives
     let setup = &Setup::new(PARTITIONS as u32, 4, RECORDS as usize / 4, 800).await;
     // The bytes that the holder has read from files, whether or not the system had them cached.
     let read = || setup.statistic(HOLDER, "io", "rchar:");
-    let (mut before, mut costs) = (read(), Vec::new());
+    let mut before = read();
+    let mut costs = Vec::new();
     let mut note = |consumer: &str, via: u32, received: usize| {
         let after = read();
         costs.push((
@@ -199,7 +207,8 @@ async fn a_lagging_consumer_costs_at_most_three_times_the_bytes_that_it_receives
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_take_turns_although_their_batches_never_end_with_a_response() {
     let setup = Setup::new(4, 10, 130, 100).await;
-    let (http, mut received) = (Http::new(), Received::new());
+    let http = Http::new();
+    let mut received = Received::new();
     for _ in 0..12 {
         let from: Vec<_> = (0..4)
             .map(|partition| format!("{partition}:{}", received.next[partition]))

@@ -125,18 +125,17 @@ impl Consumers {
         while next < RECORDS as u64 {
             // Long-poll for 15 seconds, as a consumer does by default. The request also waits up to
             // that long for memory.
-            let (began, url) = (
-                Instant::now(),
-                setup
-                    .topic
-                    .url(via, &format!("records?from={next}&wait_ms=15000")),
-            );
+            let began = Instant::now();
+            let url = setup
+                .topic
+                .url(via, &format!("records?from={next}&wait_ms=15000"));
             let page = self.http.get(&url).await.unwrap().expect(200);
             self.slowest = self.slowest.max(began.elapsed());
             assert_eq!(page["records"][0]["offset"], next);
             next = page["next_offset"].as_u64().unwrap();
         }
-        let (mut next, mut progressed) = (0, Instant::now());
+        let mut next = 0;
+        let mut progressed = Instant::now();
         while next < RECORDS as i64 {
             let began = Instant::now();
             send_fetch(&mut self.kafka, &setup.topic.name, &[next], 1 << 20).await;
@@ -167,7 +166,8 @@ async fn flood(kinds: &[Kind], via: u32, readers: usize) {
     let setup = setup().await;
     let mut consumers = Consumers::connect(&setup, via).await;
     consumers.read_topic(&setup, via).await;
-    let (mut slow, mut rounds) = (Vec::new(), 0);
+    let mut slow = Vec::new();
+    let mut rounds = 0;
     let flooding = async {
         for (number, kind) in (0..readers).zip(kinds.iter().cycle()) {
             slow.push(slow_reader(&setup, *kind, via, number).await);
@@ -203,7 +203,8 @@ async fn flood(kinds: &[Kind], via: u32, readers: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_readers_of_a_large_record_take_bounded_memory() {
     let _alone = alone().await;
-    let (setup, http) = (Setup::new(1, 0, 0, 0).await, Http::new());
+    let setup = Setup::new(1, 0, 0, 0).await;
+    let http = Http::new();
     let url = format!(
         "{}/admin/topics/{}",
         setup.cluster.url(HOLDER),

@@ -187,10 +187,8 @@ async fn a_kafka_producer_that_ignores_its_throttle_time_is_held_back_and_loses_
     assert_eq!(high_watermark(&team).await, "1");
 
     team.set_quotas(json!({})).await;
-    let (second, third) = (
-        produced(&mut kafka).await.unwrap(),
-        produced(&mut kafka).await.unwrap(),
-    );
+    let second = produced(&mut kafka).await.unwrap();
+    let third = produced(&mut kafka).await.unwrap();
     assert!(
         matches!((second, third), ((0, before, 0), (0, after, 0)) if before < after),
         "{second:?} {third:?}"
@@ -229,7 +227,8 @@ async fn every_way_of_reading_counts_and_is_refused_but_progress_is_not() {
         "POST /take",
     ];
     let scenarios = (0..).zip(reads).map(async |(turn, first)| {
-        let (team, via) = (Team::create(&cluster, 1, json!({READ: SLOW})).await, turn % 3 + 1);
+        let team = Team::create(&cluster, 1, json!({READ: SLOW})).await;
+        let via = turn % 3 + 1;
         for _ in 0..2 {
             team.publish(1, LARGE).await.expect(200);
         }

@@ -6,9 +6,11 @@ use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redrive_waits_for_the_publish_rate() {
-    let (cluster, quota) = (CLUSTER.get().await, "publish_bytes_per_second");
+    let cluster = CLUSTER.get().await;
+    let quota = "publish_bytes_per_second";
     let team = Team::create(&cluster, 1, json!({quota: 100})).await;
-    let (administrator, group) = (team.administrator(), format!("{}.workers", team.name));
+    let administrator = team.administrator();
+    let group = format!("{}.workers", team.name);
     let request = json!({"topic": team.topic});
     team.json(1, &format!("PATCH /groups/{group}"), &request)
         .await

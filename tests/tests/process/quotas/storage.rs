@@ -46,7 +46,8 @@ async fn a_full_tenant_can_finish_its_work_and_publishes_again_after_deleting_re
             );
         }
     }
-    let (mut kafka, batch) = (team.kafka(0).await, encode(&[Record::of("y")], None));
+    let mut kafka = team.kafka(0).await;
+    let batch = encode(&[Record::of("y")], None);
     assert_eq!(
         kafka.produce(&team.topic, 0, &batch).await.unwrap().0,
         POLICY_VIOLATION

@@ -81,10 +81,8 @@ async fn assert_copied(
     (from_kafka, count): (usize, usize),
 ) {
     let is_own = |name: &str| !name.starts_with("dead-letter-");
-    let (originals, copies) = (
-        json_records(original, 1, count).await,
-        json_records(copy, 1, count).await,
-    );
+    let originals = json_records(original, 1, count).await;
+    let copies = json_records(copy, 1, count).await;
     for (index, (original, mut copy)) in originals.into_iter().zip(copies).enumerate() {
         assert!(
             copy["ts_ms"].as_i64() >= original["ts_ms"].as_i64(),
@@ -101,10 +99,8 @@ async fn assert_copied(
             copy.to_string()
         );
     }
-    let (originals, copies) = (
-        kafka_records(cluster, original).await,
-        kafka_records(cluster, copy).await,
-    );
+    let originals = kafka_records(cluster, original).await;
+    let copies = kafka_records(cluster, copy).await;
     assert_eq!(copies.len(), count);
     for (index, (original, mut copy)) in originals.into_iter().zip(copies).enumerate() {
         if index < from_kafka {
@@ -137,7 +133,8 @@ async fn assert_dead_lettered(with_large: bool) {
     let topic = Topic::create(&cluster, 1, "failing", "rf=1").await;
     let counts = fill(&cluster, &topic, with_large).await;
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
-    let (group, http) = (unique("g"), Http::new());
+    let group = unique("g");
+    let http = Http::new();
     for offset in 0..counts.1 {
         let take =
             json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 15_000});

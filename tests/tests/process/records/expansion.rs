@@ -76,7 +76,8 @@ async fn what_a_kafka_request_repeats_is_answered_once() {
 async fn an_ambiguous_repeat_is_refused_and_changes_nothing() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "ambiguous", "rf=3").await;
-    let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
+    let name = topic.name.as_str();
+    let mut kafka = to_leader(&cluster, &topic).await;
     let listed = kafka
         .call(Api::ListOffsets, 1, |to| {
             repeating(to, Api::ListOffsets, name, 2)
@@ -89,7 +90,9 @@ async fn an_ambiguous_repeat_is_refused_and_changes_nothing() {
 
     let only_code = |response: Bytes| {
         let mut from = Reader::new(&response, false);
-        let (_throttle_ms, count, _name) = (from.i32(), from.i32(), from.string());
+        let _throttle_ms = from.i32();
+        let count = from.i32();
+        let _name = from.string();
         assert_eq!(count, Ok(1));
         from.i16().unwrap()
     };

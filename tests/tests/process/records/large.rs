@@ -104,7 +104,9 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "large", "rf=1").await;
     let via = cluster.others(topic.leader().await)[0];
-    let (text, binary, unprintable) = (text(MOST), binary(MOST), vec![0; MOST]);
+    let text = text(MOST);
+    let binary = binary(MOST);
+    let unprintable = vec![0; MOST];
     publish(&topic, via, Content::of("text/plain", text.as_str())).await;
     publish(&topic, via, compressed(&binary)).await;
     produce(&cluster, &topic, &[Record::of(text.as_str())]).await;
@@ -136,7 +138,8 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
 async fn what_exceeds_the_limits_of_a_topic_with_large_records_is_refused() {
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "limit", "rf=1").await;
-    let (over, key) = (binary(MOST + 1), "k".repeat(RECORD_BYTES_MAX + 1));
+    let over = binary(MOST + 1);
+    let key = "k".repeat(RECORD_BYTES_MAX + 1);
     let several = json!({"records": [{"value": "x".repeat(5 << 20)}, {"value": 1}]});
     for (content, reason) in [
         (raw(&over), "10485760"),
@@ -248,7 +251,8 @@ async fn a_binary_reader_gets_a_large_batch_only_if_it_announces_that_it_can() {
 async fn a_large_record_is_delayed_worked_on_and_dead_lettered() {
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "jobs", "rf=2&compression=lz4").await;
-    let (delayed, produced) = (binary(MOST), text(MOST));
+    let delayed = binary(MOST);
+    let produced = text(MOST);
     topic
         .post(1, &format!("{SLOWLY}&delay_ms=1"), raw(&delayed))
         .await
@@ -259,7 +263,8 @@ async fn a_large_record_is_delayed_worked_on_and_dead_lettered() {
 
     let values = [&delayed, produced.as_bytes()];
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
-    let (group, http) = (unique("g"), Http::new());
+    let group = unique("g");
+    let http = Http::new();
     for (index, value) in values.into_iter().enumerate() {
         let take =
             json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 30_000});
@@ -380,7 +385,9 @@ async fn compaction_keeps_the_newest_large_record_of_a_key() {
 async fn large_records_are_published_with_the_cli_backed_up_and_restored() {
     let cluster = Arc::new(Cluster::ready(one_broker()).await);
     let topic = large_topic(&cluster, "saved", "rf=1").await;
-    let (dir, text, binary) = (TempDir::new().unwrap(), text(MOST), binary(MOST));
+    let dir = TempDir::new().unwrap();
+    let text = text(MOST);
+    let binary = binary(MOST);
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(path("lines"), format!("before\n{text}\nafter\n")).unwrap();
     pubsub(
@@ -405,7 +412,8 @@ async fn large_records_are_published_with_the_cli_backed_up_and_restored() {
     )
     .await;
     let backup = pubsub_client::backup::Backup::new(&Client::new(&other.urls()).unwrap());
-    let (mut cursor, mut delayed) = (Some(0), Vec::new());
+    let mut cursor = Some(0);
+    let mut delayed = Vec::new();
     while let Some(at) = cursor {
         let page = backup.export_delayed(at).await.unwrap();
         delayed.extend(page.added);

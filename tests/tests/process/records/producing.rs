@@ -130,8 +130,10 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     // The feature level does not rise while a voter is missing.
     cluster.kill9(3);
-    let (direct, outside) = (ports::free(), ports::free());
-    let (direct_port, outside_port) = (direct.port().to_string(), outside.port().to_string());
+    let direct = ports::free();
+    let outside = ports::free();
+    let direct_port = direct.port().to_string();
+    let outside_port = outside.port().to_string();
     cluster.set_environment(
         1,
         &[

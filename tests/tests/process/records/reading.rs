@@ -225,7 +225,8 @@ async fn a_page_that_ends_with_a_key_of_control_characters_is_forwarded() {
 async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "lists", "rf=1").await;
-    let (name, list) = ("n".repeat(10_000), json!(vec![0; 2_000]));
+    let name = "n".repeat(10_000);
+    let list = json!(vec![0; 2_000]);
     let record = json!({"value": 1, "headers": {&name: list}});
     topic
         .post(1, "", Content::json(record.to_string()))
@@ -252,7 +253,8 @@ async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
         let response = response.await.unwrap();
         let mut from = pubsub_core::kafka::codec::Reader::new(&response, false);
         let _head = (from.i32(), from.i32(), from.string(), from.i32());
-        let (code, _partition) = (from.i16().unwrap(), from.i32());
+        let code = from.i16().unwrap();
+        let _partition = from.i32();
         (code, from.i32().unwrap(), from.i64().unwrap())
     };
     assert_eq!(end_of_first_epoch().await, (0, 1, 0));

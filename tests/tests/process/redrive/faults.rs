@@ -139,10 +139,8 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
     half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
         .await;
     cluster.kill9(3);
-    let (route, request) = (
-        format!("POST /groups/{}/redrive", half.group),
-        json!({"topic": half.topic.name}),
-    );
+    let route = format!("POST /groups/{}/redrive", half.group);
+    let request = json!({"topic": half.topic.name});
     let attempts = async {
         while half.send(1, &route, request.clone()).await.unwrap().json()["redriven"]
             .as_u64()

@@ -69,10 +69,8 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
     queue.fail(count).await;
     assert_eq!(queue.redrive().await, (count as u64, 0, 0));
 
-    let (over_http, over_kafka) = (
-        queue.records(0).await,
-        kafka.records(name, 0, 0).await.unwrap(),
-    );
+    let over_http = queue.records(0).await;
+    let over_kafka = kafka.records(name, 0, 0).await.unwrap();
     assert_eq!((over_http.len(), over_kafka.len()), (2 * count, 2 * count));
     for (copy, fetched) in over_http.iter().zip(&over_kafka).skip(count) {
         let index: usize = copy["headers"]["dead-letter-offset"]
@@ -80,7 +78,8 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
             .unwrap()
             .parse()
             .unwrap();
-        let (mut copy, mut record) = (copy.clone(), fetched.record.clone());
+        let mut copy = copy.clone();
+        let mut record = fetched.record.clone();
         copy["headers"]
             .as_object_mut()
             .unwrap()
@@ -109,17 +108,16 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
 async fn a_shared_dead_letter_topic_gives_each_queue_its_own_and_reports_what_cannot_return() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
-    let (name, shared) = (
-        &queue.topic.name,
-        Topic::create(&cluster, 1, "failed", "rf=1&wait=ready").await,
-    );
+    let name = &queue.topic.name;
+    let shared = Topic::create(&cluster, 1, "failed", "rf=1&wait=ready").await;
     let second = Topic::create(&cluster, 1, "second", "rf=3&wait=ready").await;
     let second = Queue::on(&cluster, &second.name, &queue.group).await;
     for one in [&queue, &second] {
         one.set(json!({"dead_letter_topic": shared.name})).await;
     }
-    let (mut notice, mut large, mut malformed) =
-        (queue.letter(0, 2), queue.letter(0, 3), queue.letter(0, 4));
+    let mut notice = queue.letter(0, 2);
+    let mut large = queue.letter(0, 3);
+    let mut malformed = queue.letter(0, 4);
     notice["headers"]["dead-letter-compacted"] = json!("true");
     large["value"] = json!("x".repeat(2_000));
     malformed["headers"]["dead-letter-partition"] = json!("none");

@@ -47,10 +47,8 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     // survive two rounds of retention. To detect each round, watch the topic `trimmed`, which keeps
     // only one batch.
     let http = Http::new();
-    let (publish, topic) = (
-        format!("{url}/topics/trimmed/publish"),
-        format!("{url}/admin/topics/trimmed"),
-    );
+    let publish = format!("{url}/topics/trimmed/publish");
+    let topic = format!("{url}/admin/topics/trimmed");
     for _ in 0..2 {
         let published = http
             .post_json(&publish, &json!({"value": "new"}))

@@ -28,10 +28,8 @@ fn offer(document: &Value) -> Offer {
         for (method, operation) in members(methods) {
             let at = format!("{} {path}", method.to_uppercase());
             for parameter in items(&operation["parameters"]) {
-                let (place, name) = (
-                    parameter["in"].as_str().unwrap(),
-                    parameter["name"].as_str().unwrap(),
-                );
+                let place = parameter["in"].as_str().unwrap();
+                let name = parameter["name"].as_str().unwrap();
                 offer.insert(
                     format!("{at} > {place} {name}"),
                     parameter["required"] == true,
@@ -103,7 +101,8 @@ fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
 /// Returns the breaking changes from `then` to `now`: elements that were removed, and request
 /// elements that became required.
 fn broken(then: &Value, now: &Value) -> Vec<String> {
-    let (then, now) = (offer(then), offer(now));
+    let then = offer(then);
+    let now = offer(now);
     let gone = then
         .keys()
         .filter(|name| !now.contains_key(*name))

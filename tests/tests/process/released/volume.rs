@@ -140,7 +140,8 @@ async fn a_start_is_refused_before_the_migration_until_the_brokers_of_0_2_0_are_
     outdated_broker.abort();
     assert!(outdated_broker.await.unwrap_err().is_cancelled());
     let _accepted = cluster.start_process(&place, &environment);
-    let (http, url) = (Http::new(), format!("{}/readyz", cluster.url(1)));
+    let http = Http::new();
+    let url = format!("{}/readyz", cluster.url(1));
     eventually("the broker is ready", Duration::from_secs(30), async || {
         let response = http.get(&url).await?;
         anyhow::ensure!(response.status == 200, "{response}");

@@ -27,10 +27,8 @@ impl Log {
 
     /// Returns the offsets in a response of whole batches.
     pub(super) async fn in_batches(&self, via: u32, path: &str) -> Vec<u64> {
-        let (mut rest, mut all) = (
-            self.get_as(via, path, BATCH_MEDIA_TYPE).await.body,
-            Vec::new(),
-        );
+        let mut rest = self.get_as(via, path, BATCH_MEDIA_TYPE).await.body;
+        let mut all = Vec::new();
         while !rest.is_empty() {
             let batch = Batch::decode(rest.clone()).unwrap();
             assert_eq!(batch.transaction(), None);
@@ -80,10 +78,8 @@ impl Log {
         eventually("the lag is exported", WAIT_MAX, async || {
             let mut found = Vec::new();
             for url in self.cluster.urls() {
-                let (text, name) = (
-                    Http::new().get(&format!("{url}/metrics")).await?.text(),
-                    format!("pubsub_group_lag{{group=\"{group}\","),
-                );
+                let text = Http::new().get(&format!("{url}/metrics")).await?.text();
+                let name = format!("pubsub_group_lag{{group=\"{group}\",");
                 let lines = text.lines().filter(|line| line.starts_with(&name));
                 found.extend(lines.map(|line| line.rsplit(' ').next().unwrap().to_owned()));
             }
@@ -242,9 +238,11 @@ async fn lag_is_zero_after_the_last_committed_record_and_after_the_last_marker()
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_get_only_committed_jobs_and_a_queue_moves_past_the_rest() {
     let log = Log::mixed(&*CLUSTER.get().await, "rf=3").await;
-    let (group, mut producer) = (unique("workers"), log.producer().await);
+    let group = unique("workers");
+    let mut producer = log.producer().await;
     log.write(&mut producer, 12..13).await;
-    let (mut jobs, mut receipts) = (Vec::new(), Vec::new());
+    let mut jobs = Vec::new();
+    let mut receipts = Vec::new();
     while jobs.len() < MIXED.len() {
         let taken = log.take(&group).await;
         jobs.extend(offsets(&taken));
@@ -297,7 +295,8 @@ async fn workers_get_only_committed_jobs_and_a_queue_moves_past_the_rest() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_get_past_a_hundred_megabytes_of_aborted_records() {
     let log = Log::create(&*CLUSTER.get().await, "rf=1").await;
-    let (mut producer, large) = (log.producer().await, [Record::of(vec![b'x'; 1_000_000])]);
+    let mut producer = log.producer().await;
+    let large = [Record::of(vec![b'x'; 1_000_000])];
     log.transact(&mut producer, 0..1, true).await;
     for marker in [52, 103] {
         for _ in 0..50 {
@@ -320,7 +319,8 @@ async fn readers_get_past_a_hundred_megabytes_of_aborted_records() {
         }
         assert_eq!(log.in_batches(via, "records?from=30").await, [104]);
     }
-    let (group, mut jobs) = (unique("workers"), Vec::new());
+    let group = unique("workers");
+    let mut jobs = Vec::new();
     while jobs.len() < 2 {
         jobs.extend(offsets(&log.take(&group).await));
     }

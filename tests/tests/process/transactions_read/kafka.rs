@@ -87,8 +87,10 @@ pub(super) async fn fetch(
     let _head = (from.i32()?, from.i16()?, from.i32()?);
     // The `i8` reads skip the lengths of the topic and partition lists, which take one byte each.
     let _partition = (from.i8()?, from.string()?, from.i8()?, from.i32()?);
-    let (code, high_watermark, last_stable, _log_start) =
-        (from.i16()?, from.i64()?, from.i64()?, from.i64()?);
+    let code = from.i16()?;
+    let high_watermark = from.i64()?;
+    let last_stable = from.i64()?;
+    let _log_start = from.i64()?;
     ensure!(code == 0, "error code {code}");
     let aborted = from.list(|from| Ok((from.i64()?, from.i64()?, from.tags()?).1))?;
     let _preferred_replica = from.i32()?;
@@ -126,7 +128,8 @@ pub(super) async fn list(
         from.i8()?,
         from.i32()?,
     );
-    let (code, _timestamp) = (from.i16()?, from.i64()?);
+    let code = from.i16()?;
+    let _timestamp = from.i64()?;
     ensure!(code == 0, "error code {code}");
     Ok(from.i64()?)
 }
@@ -134,8 +137,9 @@ pub(super) async fn list(
 /// Checks what a consumer of [`Log::mixed`] sees at both isolation levels while two more
 /// transactions interleave.
 async fn check_isolation(log: &Log, kafka: &mut Connection) {
-    let (topic, mut first, mut second) =
-        (&log.topic.name, log.producer().await, log.producer().await);
+    let topic = &log.topic.name;
+    let mut first = log.producer().await;
+    let mut second = log.producer().await;
     log.write(&mut first, 12..13).await;
     log.write(&mut second, 13..14).await;
     log.write(&mut first, 14..15).await;
@@ -252,7 +256,8 @@ async fn a_consumer_of_committed_records_reads_to_the_last_stable_offset_and_is_
 #[tokio::test(flavor = "multi_thread")]
 async fn the_external_port_does_the_same_on_a_follower_and_on_a_broker_without_a_replica() {
     let _alone = alone().await;
-    let (cluster, address) = (Arc::new(Cluster::start(settings())), ports::free());
+    let cluster = Arc::new(Cluster::start(settings()));
+    let address = ports::free();
     cluster.wait_ready().await;
     cluster.set_environment(
         3,
@@ -270,8 +275,9 @@ async fn the_external_port_does_the_same_on_a_follower_and_on_a_broker_without_a
 #[tokio::test(flavor = "multi_thread")]
 async fn a_search_by_time_ends_at_the_last_stable_offset() {
     let log = Log::create(&*CLUSTER.get().await, "rf=3").await;
-    let (mut producer, mut kafka, topic) =
-        (log.producer().await, log.leader().await, &log.topic.name);
+    let mut producer = log.producer().await;
+    let mut kafka = log.leader().await;
+    let topic = &log.topic.name;
     let plain = pubsub_tests::kafka::batch::encode(&[super::record(0)], None);
     assert_eq!(kafka.produce(topic, 0, &plain).await.unwrap(), (0, 0));
     log.write(&mut producer, 1..3).await;
@@ -309,8 +315,9 @@ async fn delete_before(kafka: &mut Connection, topic: &str, offset: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_starts_inside_an_aborted_committed_or_open_batch_keeps_its_outcome() {
     let log = Log::mixed(&*CLUSTER.get().await, "rf=3").await;
-    let (mut producer, mut kafka, topic) =
-        (log.producer().await, log.leader().await, &log.topic.name);
+    let mut producer = log.producer().await;
+    let mut kafka = log.leader().await;
+    let topic = &log.topic.name;
     for (start, aborted, left) in [(4, &[3, 10][..], &[6, 7, 8][..]), (8, &[10], &[8])] {
         delete_before(&mut kafka, topic, start).await;
         let found = fetch(

@@ -70,7 +70,8 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let log = Log::create(&cluster, "rf=3&owner_id=1").await;
-    let (mut producer, mut open) = (log.producer().await, log.producer().await);
+    let mut producer = log.producer().await;
+    let mut open = log.producer().await;
     for (key, offset, commits) in [
         ("a", 0, true),
         ("b", 2, true),
@@ -140,10 +141,8 @@ async fn a_topic_is_empty_with_aborted_records_but_not_with_open_or_committed_on
     let cluster = CLUSTER.get().await;
     for (commits, status) in [(false, 200), (true, 409)] {
         let log = Log::create(&cluster, "rf=3").await;
-        let (mut producer, url) = (
-            log.producer().await,
-            format!("{}?if_empty=true", log.admin_url()),
-        );
+        let mut producer = log.producer().await;
+        let url = format!("{}?if_empty=true", log.admin_url());
         log.write(&mut producer, 0..2).await;
         Http::new()
             .delete(&url)
@@ -159,8 +158,10 @@ async fn a_topic_is_empty_with_aborted_records_but_not_with_open_or_committed_on
 async fn a_backup_has_committed_records_and_offsets_only() {
     let cluster = CLUSTER.get().await;
     let log = Log::mixed(&cluster, "rf=3").await;
-    let (mut producer, name) = (log.producer().await, log.topic.name.as_str());
-    let (finished, behind) = (unique("finished"), unique("behind"));
+    let mut producer = log.producer().await;
+    let name = log.topic.name.as_str();
+    let finished = unique("finished");
+    let behind = unique("behind");
     log.topic
         .commit(1, &finished, "gone", 11)
         .await

@@ -6,7 +6,8 @@ use super::*;
 async fn a_partition_that_nobody_serves_is_not_called_empty_and_costs_no_record_a_try() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "orders", "rf=1").await;
-    let (begun, new) = (Group::of(&topic), Group::of(&topic));
+    let begun = Group::of(&topic);
+    let new = Group::of(&topic);
     publish(&topic, 2).await;
     let leader = topic.leader().await;
     let via = leader % 3 + 1;

@@ -94,7 +94,8 @@ async fn dead_letter_headers_that_a_worker_passes_on_do_not_count_in_the_next_to
     let cluster = CLUSTER.get().await;
     let orders = Topic::create(&cluster, 1, "orders", "rf=3").await;
     let invoices = Topic::create(&cluster, 1, "invoices", "rf=3").await;
-    let (mailers, billing) = (Group::of(&orders), Group::of(&invoices));
+    let mailers = Group::of(&orders);
+    let billing = Group::of(&invoices);
     publish(&orders, 1).await;
     mailers.fail().await;
     let redriven = json!([{"value": "again", "headers": mailers.dead().await[0]["headers"]}]);
@@ -206,7 +207,8 @@ async fn a_key_that_moves_to_another_partition_stays_with_one_worker_and_in_orde
         .find(moves)
         .unwrap();
     let job = |number: u32| json!({"key": key, "value": number});
-    let (running, late) = (Group::of(&topic), Group::of(&topic));
+    let running = Group::of(&topic);
+    let late = Group::of(&topic);
     post(&topic, json!([job(0), job(1)])).await;
     let first = running.take(1, 10, 10_000).await;
     let altered = admin(&topic, "PATCH", "", json!({"partitions": 3}))

@@ -59,7 +59,8 @@ impl Group<'_> {
 async fn failed_jobs_are_listed_and_retried_now_in_the_order_of_their_keys() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, &unique("work"), "rf=3").await;
-    let (group, of) = (Group::of(&topic), format!("--topic {}", topic.name));
+    let group = Group::of(&topic);
+    let of = format!("--topic {}", topic.name);
     let records = ["a", "a", "b", "c"].map(|key| json!({"key": key, "value": 1}));
     topic
         .post(

@@ -119,7 +119,9 @@ pub(super) fn records(
     pages: &[(Cursor, Page)],
     (records_max, bytes_max): (u32, usize),
 ) -> (Vec<u8>, usize) {
-    let (mut out, mut count, mut delivered) = (vec![], 0, 0);
+    let mut out = vec![];
+    let mut count = 0;
+    let mut delivered = 0;
     let mut id = String::new();
     for (_, page) in pages {
         stream.skipped_to(page.partition, page.from);
@@ -179,7 +181,8 @@ mod tests {
             );
         }
         let batches = vec![builder.build(8, LeaderEpoch(3), 5).unwrap()];
-        let (leader_epoch, replica) = (LeaderEpoch(3), BrokerId(1));
+        let leader_epoch = LeaderEpoch(3);
+        let replica = BrokerId(1);
         let page = Page {
             partition,
             from: 10,

@@ -71,8 +71,9 @@ impl Fixture {
             copies.push(copy(dir.path()));
         }
         let hard = opened.meta.hard().clone();
-        let (crashed, checkpointed, older) =
-            (copy(dir.path()), copy(dir.path()), copy(copies[2].path()));
+        let crashed = copy(dir.path());
+        let checkpointed = copy(dir.path());
+        let older = copy(copies[2].path());
         close(opened).await;
         for volume in [&checkpointed, &older] {
             for name in [
@@ -270,7 +271,8 @@ fn shown<T: std::fmt::Debug, E>(result: Result<T, E>) -> Option<String> {
 }
 
 pub(super) async fn answers(opened: &Opened) -> Answers {
-    let (store, mut answers) = (&opened.store, Answers::new());
+    let store = &opened.store;
+    let mut answers = Answers::new();
     for &StoredReplica {
         partition,
         log_start,

@@ -185,10 +185,8 @@ impl FileDamage {
     /// Changes a file in place. `older` is an earlier copy of the volume.
     pub(super) fn inflict(self, dir: &Path, name: &str, older: &Path, rng: &mut StdRng) {
         let path = dir.join(name);
-        let (bytes, old) = (
-            std::fs::read(&path).unwrap(),
-            std::fs::read(older.join(name)).unwrap_or_default(),
-        );
+        let bytes = std::fs::read(&path).unwrap();
+        let old = std::fs::read(older.join(name)).unwrap_or_default();
         let page_bytes = match name {
             _ if name.starts_with("segments") => 16 << 10,
             _ if name.starts_with("key") => 4 << 10,

@@ -96,10 +96,8 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn parse(before: &Image, mut text: Bytes) -> Self {
-        let (mut names, mut files) = (
-            BTreeMap::from([(String::new(), Node::Directory)]),
-            Vec::new(),
-        );
+        let mut names = BTreeMap::from([(String::new(), Node::Directory)]);
+        let mut files = Vec::new();
         for (path, content) in before {
             names.insert(
                 path.clone(),
@@ -197,7 +195,8 @@ impl Trace {
 
     /// Returns what the disk holds if the power fails after the first `count` events.
     pub(super) fn image(&self, count: usize, survivors: Survivors) -> Image {
-        let (mut names, mut files) = (self.names.clone(), self.files.clone());
+        let mut names = self.names.clone();
+        let mut files = self.files.clone();
         let mut random = StdRng::seed_from_u64(if let Survivors::Seeded(seed) = survivors {
             seed
         } else {
@@ -220,7 +219,8 @@ impl Trace {
             let mut survives = || random.random_bool(chance);
             match change {
                 Change::Write { file, at, data } => {
-                    let (mut at, mut rest) = (*at, &data[..]);
+                    let mut at = *at;
+                    let mut rest = &data[..];
                     while !rest.is_empty() {
                         let bytes = if is_durable {
                             rest.len()
@@ -231,7 +231,8 @@ impl Trace {
                         if survives() {
                             put(&mut files[*file], at, page);
                         }
-                        (at, rest) = (at + page.len(), after);
+                        at = at + page.len();
+                        rest = after;
                     }
                 }
                 _ if !survives() => {}
@@ -268,7 +269,8 @@ impl Trace {
         // Iterate backward, so that at each change these variables show whether the next sync of
         // its file or directory succeeded. Only that sync counts, because Linux does not write
         // pages again after a failed sync.
-        let (mut files, mut directories) = (vec![false; self.files.len()], Vec::<&str>::new());
+        let mut files = vec![false; self.files.len()];
+        let mut directories = Vec::<&str>::new();
         let mut changes = Vec::new();
         for event in self.events[..count].iter().rev() {
             match event {
@@ -309,7 +311,8 @@ fn put(file: &mut Vec<u8>, at: usize, data: &[u8]) {
 }
 
 pub(super) fn read_image(dir: &Path) -> Image {
-    let (mut image, mut unread) = (Image::new(), vec![dir.to_owned()]);
+    let mut image = Image::new();
+    let mut unread = vec![dir.to_owned()];
     while let Some(next) = unread.pop() {
         for path in std::fs::read_dir(next)
             .unwrap()

@@ -291,8 +291,10 @@ impl Site {
 #[test]
 fn each_key_is_with_one_worker_and_in_order_while_partitions_are_added() {
     for seed in 0..30 {
-        let (mut rng, mut site) = (Rng(seed), Site::new(1 + usize::try_from(seed % 2).unwrap()));
-        let (mut held, mut finished) = (Vec::<Receipt>::new(), BTreeSet::new());
+        let mut rng = Rng(seed);
+        let mut site = Site::new(1 + usize::try_from(seed % 2).unwrap());
+        let mut held = Vec::<Receipt>::new();
+        let mut finished = BTreeSet::new();
         for round in 0..2_000 {
             match rng.below(20) {
                 0..4 if round < 150 => (0..rng.below(12)).for_each(|_| site.publish(rng.below(12))),
@@ -356,7 +358,8 @@ fn a_key_that_a_producer_sends_to_its_old_partition_waits_for_the_worker_of_the_
 fn an_offline_partition_holds_the_others_back_only_if_keys_have_moved() {
     for (grown, taken) in [(false, 1), (true, 0)] {
         let mut site = Site::new(2);
-        (site.grown, site.offline) = (grown, Some(0));
+        site.grown = grown;
+        site.offline = Some(0);
         site.announce();
         site.publish(1);
         assert_eq!(site.take(5).len(), taken);

@@ -56,7 +56,8 @@ impl Life {
             .take(MEMBERS)
             .collect();
         let coordinators = vec![Groups::new()];
-        let (log, told) = (vec![], BTreeMap::new());
+        let log = vec![];
+        let told = BTreeMap::new();
         Self {
             rng: Rng(seed),
             without,
@@ -188,7 +189,8 @@ impl Life {
             member_epoch,
             owned,
         });
-        let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
+        let reader = Reader::Group(group());
+        let consumer = Some(name(&format!("c{member}")));
         let before = self.told.clone();
         let known = held.is_some();
         let request = GroupRequest::Join(JoinTopic {
@@ -247,7 +249,8 @@ impl Life {
         } else {
             (self.offset, member_epoch)
         };
-        let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
+        let reader = Reader::Group(group());
+        let consumer = Some(name(&format!("c{member}")));
         let commit = GroupRequest::Commit(CommitOffset {
             reader,
             consumer,

@@ -133,7 +133,8 @@ impl World {
 #[test]
 fn a_commit_is_answered_after_its_markers_and_can_be_repeated_in_both_versions() {
     for raises_epoch in [false, true] {
-        let (mut world, next) = (World::with_open_transaction(), u16::from(raises_epoch));
+        let mut world = World::with_open_transaction();
+        let next = u16::from(raises_epoch);
         assert_eq!(world.transact(1, end(epoch(0), true, raises_epoch)), None);
         assert_eq!(world.endings[0].participants, partitions(2));
         let marker = Marker {
@@ -325,10 +326,8 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
     for _ in 0..i16::MAX {
         world.transact(0, init(None));
     }
-    let (last, next) = (
-        epoch(32_766),
-        Some(Ok(Outcome::Producer(ProducerEpoch { id: 43, epoch: 0 }))),
-    );
+    let last = epoch(32_766);
+    let next = Some(Ok(Outcome::Producer(ProducerEpoch { id: 43, epoch: 0 })));
     world
         .transact(0, Operation::Add(last, partitions(1)))
         .unwrap()

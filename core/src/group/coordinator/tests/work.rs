@@ -302,7 +302,8 @@ impl Shop {
 
     fn say(&mut self, index: usize) {
         let (receipt, _) = self.held[index];
-        let (mut verdicts, what) = (Verdicts::default(), self.rng.below(10));
+        let mut verdicts = Verdicts::default();
+        let what = self.rng.below(10);
         match what {
             0..6 => verdicts.done.push(receipt),
             6..8 => verdicts.retry.push(receipt),

@@ -90,7 +90,9 @@ impl World {
 
 #[test]
 fn the_leader_gets_every_input_and_each_member_its_share_and_commits_are_fenced() {
-    let (a, b, at) = (id("a"), id("b"), (topic(1), 0));
+    let a = id("a");
+    let b = id("b");
+    let at = (topic(1), 0);
     let (mut world, old) = World::of_two(&a, &b);
     assert_eq!(
         world.join(&a, false),
@@ -145,7 +147,8 @@ fn the_leader_gets_every_input_and_each_member_its_share_and_commits_are_fenced(
 
 #[test]
 fn a_slow_member_gets_its_share_although_the_leader_has_joined_again() {
-    let (a, b) = (id("a"), id("b"));
+    let a = id("a");
+    let b = id("b");
     let (mut world, generation) = World::of_two(&a, &b);
     assert_eq!(world.join(&a, false), Ok(None));
     let joined = world
@@ -161,7 +164,8 @@ fn a_slow_member_gets_its_share_although_the_leader_has_joined_again() {
 
 #[test]
 fn a_rebalance_does_not_wait_longer_than_its_timeout_for_a_join_or_for_the_assignment() {
-    let (a, b) = (id("a"), id("b"));
+    let a = id("a");
+    let b = id("b");
     let (mut world, old) = World::of_two(&a, &b);
     assert_eq!(world.join(&a, false), Ok(None));
     let wait = |world: &mut World| world.joined(Operation::AwaitJoin(a.clone()));
@@ -181,7 +185,8 @@ fn a_rebalance_does_not_wait_longer_than_its_timeout_for_a_join_or_for_the_assig
 
 #[test]
 fn after_a_change_of_coordinator_commits_renew_a_session_only_after_a_heartbeat() {
-    let (abandoned, active) = (id("a"), id("b"));
+    let abandoned = id("a");
+    let active = id("b");
     let partition = (topic(1), 0);
     let (mut world, generation) = World::of_two(&abandoned, &active);
     world.fail_over();
@@ -208,7 +213,9 @@ fn after_a_change_of_coordinator_commits_renew_a_session_only_after_a_heartbeat(
 #[test]
 fn a_static_member_is_replaced_without_a_rebalance_and_its_old_process_is_fenced() {
     let process = |number| new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap();
-    let (old, new, other) = (process(1), process(2), id("other"));
+    let old = process(1);
+    let new = process(2);
+    let other = id("other");
     let (mut world, generation) = World::of_two(&old, &other);
     let joined = world.join(&new, true).unwrap().unwrap();
     assert_eq!((joined.number, joined.is_assigned), (generation, true));
@@ -236,7 +243,9 @@ fn a_static_member_is_replaced_without_a_rebalance_and_its_old_process_is_fenced
 
 #[test]
 fn members_need_a_common_assignor_and_exclude_other_consumers() {
-    let (mut world, a, b) = (World::new(), id("a"), id("b"));
+    let mut world = World::new();
+    let a = id("a");
+    let b = id("b");
     let first = join(&a, true, &["new", "old"]);
     assert_eq!(
         world
@@ -359,7 +368,8 @@ proptest! {
     fn whatever_is_lost_members_get_their_own_share_and_agree_in_the_end(
         steps in prop::collection::vec((0_usize..4, 0_usize..24), 0..200),
     ) {
-        let (mut world, mut clients) = (World::new(), vec![Client::New; 4]);
+        let mut world = World::new();
+        let mut clients = vec![Client::New; 4];
         for (serial, (which, event)) in steps.into_iter().enumerate() {
             match event {
                 0 => clients[which] = Client::New,

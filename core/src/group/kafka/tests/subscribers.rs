@@ -41,7 +41,8 @@ impl Client {
             epoch, partitions, ..
         }) = outcome?
         {
-            (self.heartbeat.epoch, self.assigned) = (epoch, partitions.unwrap_or_default());
+            self.heartbeat.epoch = epoch;
+            self.assigned = partitions.unwrap_or_default();
         }
         Ok(())
     }
@@ -131,7 +132,8 @@ fn a_static_member_keeps_its_partitions_for_its_next_process() {
 
 #[test]
 fn a_member_without_topics_keeps_its_subscription_until_its_session_ends() {
-    let (mut world, mut client) = (World::new(), Client::new("a", UNIFORM, &[]));
+    let mut world = World::new();
+    let mut client = Client::new("a", UNIFORM, &[]);
     client.heartbeat.subscription.pattern = "later.*".to_owned();
     client.beat(&mut world).unwrap();
     world.fail_over();
@@ -152,7 +154,8 @@ proptest! {
         steps in prop::collection::vec((0_usize..3, 0_usize..20, 0_usize..8), 0..150),
     ) {
         let all: Vec<(u128, u32)> = (1..).zip(counts).collect();
-        let (mut world, mut clients) = (World::new(), ["a", "b", "c"].map(|name| Client::new(name, UNIFORM, &all)));
+        let mut world = World::new();
+        let mut clients = ["a", "b", "c"].map(|name| Client::new(name, UNIFORM, &all));
         let everything = clients[0].heartbeat.topics.clone();
         for (which, event, bits) in steps {
             let client = &mut clients[which];

@@ -180,10 +180,8 @@ async fn more_records_and_delayed_records_than_fit_in_a_chunk_or_in_the_spool_co
         "records and delayed records, and no spool"
     );
     world.run("restore URL --topic large --as copy").await;
-    let (mut original, copy) = (
-        delayed(&world.cluster, "large").await,
-        delayed(&world.cluster, "copy").await,
-    );
+    let mut original = delayed(&world.cluster, "large").await;
+    let copy = delayed(&world.cluster, "copy").await;
     original.reverse();
     assert!(
         copy.len() == 28 && copy == original,
