@@ -62,7 +62,7 @@ pub struct MessageBundle {
 
 impl MessageBundle {
     /// Serializes the request body. The body may hold megabytes of metadata, so this function is in
-    /// this crate, which is compiled with optimizations in every build.
+    /// this crate, which is compiled with optimizations for tests too.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("messages are plain data")
     }

@@ -23,7 +23,7 @@ pub struct Envelope {
 
 impl Envelope {
     /// Serializes the request body. The body can be large, so this function is in this crate, which
-    /// is compiled with optimizations in every build.
+    /// is compiled with optimizations for tests too.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("notices are plain data")
     }

@@ -1,6 +1,6 @@
 //! The storage format of images. Each topic is stored separately, and the rest of the image is
 //! stored as one value, called the frame. This code is in `pubsub-core` because that crate is
-//! always compiled with optimizations.
+//! compiled with optimizations for tests too.
 
 use super::{Image, TopicEntry, Topics};
 
