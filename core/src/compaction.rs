@@ -144,8 +144,8 @@ impl Compaction {
     ) -> Result<Fate, BatchError> {
         let is_marker = batch.is_marker();
         if is_marker && batch.base_offset() >= self.settled {
-            self.deletions = self.deletions + 1;
-            self.records = self.records + 1;
+            self.deletions += 1;
+            self.records += 1;
             self.gap = None;
             return Ok(Fate::Stays);
         }

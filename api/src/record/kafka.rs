@@ -298,7 +298,7 @@ impl Batch {
             let bytes = beside + value.map_or(0, <[u8]>::len);
             key_and_headers_bytes_max = key_and_headers_bytes_max.max(beside);
             next = delta + 1;
-            count = count + 1;
+            count += 1;
             plain_bytes += FRAME_BYTES + bytes;
             record_bytes_max = record_bytes_max.max(bytes);
             timestamp_delta_max = timestamp_delta_max.max(timestamp_delta);

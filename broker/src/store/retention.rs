@@ -82,7 +82,7 @@ impl Scan {
 
     fn pass(&mut self, end: Offset, bytes: u64) {
         self.bytes = self.bytes.saturating_sub(bytes);
-        self.steps = self.steps + 1;
+        self.steps += 1;
         self.found.to = Some(end).filter(|end| *end > self.log_start);
     }
 

@@ -230,7 +230,7 @@ impl Segments {
         let mut bytes = 0;
         let mut end = side.start;
         self.walk(partition, extent, (side.clone(), Columns::Header), |row| {
-            bytes = bytes + row.bytes;
+            bytes += row.bytes;
             end = row.header.end();
             bytes < MEASURED_BYTES_MAX
         })?;
@@ -293,7 +293,7 @@ fn select(
             break;
         }
         at = row.header.end();
-        bytes = bytes + row.bytes;
+        bytes += row.bytes;
         rows.push(row);
         if bytes >= bytes_max {
             break;

@@ -190,7 +190,7 @@ impl Import<'_> {
                 from = next;
                 bytes = 0;
             }
-            bytes = bytes + batch.bytes().len();
+            bytes += batch.bytes().len();
             next = batch.end_offset();
             batches.push(batch);
             if bytes >= REQUEST_BYTES || batches.len() == IMPORT_BATCHES_MAX {

@@ -160,8 +160,8 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
             .get(end)
             .filter(|next| bytes + next.bytes <= CHUNK_BYTES as u64)
         {
-            end = end + 1;
-            bytes = bytes + next.bytes;
+            end += 1;
+            bytes += next.bytes;
         }
         // Upload a chunk again only if the merge at least doubles its size. That bounds how often a
         // record is uploaded.
@@ -291,8 +291,8 @@ mod tests {
                     .find(|chunk| self.objects[&chunk.object] == content)
                     .cloned();
                 done.push(same.unwrap_or_else(|| {
-                    self.names = self.names + 1;
-                    bytes = bytes + content.len();
+                    self.names += 1;
+                    bytes += content.len();
                     let chunk = Chunk::new(
                         self.names.to_string(),
                         content.len() as u64,

@@ -401,7 +401,7 @@ mod tests {
                 prop_assert_eq!(matches!(result, Err(Refusal::QuotaExceeded { .. })), used + counted > quota);
                 if let Ok(next) = result {
                     image = next;
-                    used = used + counted;
+                    used += counted;
                 }
                 prop_assert_eq!(image.tenant_partitions(&image.tenants["a"]), used);
             }

@@ -71,7 +71,7 @@ fn records_for_one_time_keep_their_order_despite_clock_noise_moves_and_failover(
         let mut world = World::new();
         let due_ms = world.wall() + 5_000;
         for (number, noise) in (0..).zip([0, 3, -2, 1, 0, 2]) {
-            world.now = world.now + 10;
+            world.now += 10;
             world.wall_off = noise;
             world.publish(
                 0,

@@ -59,8 +59,8 @@ pub(super) fn plan<'a>(
         } else if total >= ALL_TENANTS_GRANTS_MAX {
             format!("all tenants together can have at most {ALL_TENANTS_GRANTS_MAX} Grants")
         } else {
-            *count = *count + 1;
-            total = total + 1;
+            *count += 1;
+            total += 1;
             return Ok(grant);
         };
         Err(("TooManyGrants", format!("{limit}: merge or delete some")))

@@ -67,7 +67,7 @@ fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
             kept.extend_from_slice(&bytes[8..]);
         }
         rest = others;
-        frame = frame + 1;
+        frame += 1;
     }
     Ok(kept)
 }

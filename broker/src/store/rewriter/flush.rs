@@ -128,8 +128,8 @@ fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<
         let mut bytes = 0;
         while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
             end = row.header.end();
-            bytes = bytes + row.bytes;
-            count = count + 1;
+            bytes += row.bytes;
+            count += 1;
         }
         kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
     }

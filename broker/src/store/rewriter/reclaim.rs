@@ -387,7 +387,7 @@ impl Rewriter {
             |row| {
                 if row.header.end() <= log_start {
                     start = row.header.end();
-                    bytes = bytes + row.bytes;
+                    bytes += row.bytes;
                 }
                 bytes < bytes_max
             },

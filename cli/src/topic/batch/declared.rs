@@ -153,7 +153,7 @@ mod tests {
             .unwrap()
             .topics
             .into_iter()
-            .map(|topic| topic.request.name)
+            .map(|topic| topic.name)
             .collect()
     }
 
@@ -168,7 +168,7 @@ mod tests {
             "---\nname: a\nrf: 2\n---\n# nothing\n---\nname: b\n---\n",
         ] {
             let found = declared(text).unwrap().topics;
-            assert_eq!(found[0].request.replication_factor, Some(2), "{text}");
+            assert_eq!(found[0].replication_factor, Some(2), "{text}");
             assert_eq!(names(text), ["a", "b"], "{text}");
         }
         assert_eq!(names(""), Vec::<String>::new());

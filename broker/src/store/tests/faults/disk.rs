@@ -231,7 +231,7 @@ impl Trace {
                         if survives() {
                             put(&mut files[*file], at, page);
                         }
-                        at = at + page.len();
+                        at += page.len();
                         rest = after;
                     }
                 }
