@@ -170,7 +170,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: List\nitems:\n- kind: Topic\n  metadata: {name: a, namespace: n}\n  spec: \
                     {topicName: A, deletionPolicy: Retain, maxRecordBytes: 512Ki, retention: {bytesPerPartition: 7}}\n  status: {}\n";
         let found = declared(text).unwrap();
-        let topic = &found.topics[0].request;
+        let topic = &found.topics[0];
         assert_eq!(
             (
                 topic.name.as_str(),
