@@ -50,14 +50,16 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of requests in flight per connection. Clients send at most five.
 const UNANSWERED_MAX: usize = 32;
-/// How long a new connection waits for a starting broker to learn the grants.
+/// How long a new connection waits while the broker is starting and has not yet loaded the access
+/// grants.
 const START_WAIT: Duration = Duration::from_secs(10);
 
 /// A future that yields the response, or `None` if the client expects none.
 type Answer = BoxFuture<'static, Option<BytesMut>>;
 /// The pending response to a request that has started, or the reason to close the connection.
 type Begun = Result<Answer, Ended>;
-/// An ordinary response, or a response with records that has already reserved its memory.
+/// The pending response to a request. `Left` is an ordinary response. `Right` is a response that
+/// contains records, and whose memory is already reserved.
 type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 
 /// The state that all connections of a listener share.
@@ -65,8 +67,8 @@ type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 pub(crate) struct Kafka {
     service: Service,
     started: Instant,
-    /// The node that the outside port presents as the only broker, for clients that can reach only
-    /// one address. `None` on the regular port.
+    /// The node that is presented as the cluster's only broker. It is set only on the outside port,
+    /// which serves clients that can reach just one address.
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
@@ -90,9 +92,10 @@ impl Kafka {
         }
     }
 
-    /// Waits until tokens can be checked, and returns `false` on a timeout. The caller then closes
-    /// the connection, because clients reconnect after a closed connection but give up after an
-    /// authentication or authorization error.
+    /// Waits until the broker is able to check tokens. Returns `false` on a timeout, and the caller
+    /// then closes the connection. Closing is better than returning an authentication or
+    /// authorization error, because clients give up after such an error but reconnect after a
+    /// closed connection.
     async fn can_check_tokens(&self) -> bool {
         tokio::time::timeout(START_WAIT, self.service.await_grants())
             .await
@@ -109,8 +112,9 @@ impl Kafka {
         encryption: Encryption,
         cancel: CancellationToken,
     ) -> anyhow::Result<()> {
-        // Request this feature level now. Until all brokers can read Kafka batches, such batches
-        // must be converted to Pubsub's format, and large ones are rejected.
+        // Ask the cluster to enable this feature now, before the first batch arrives. Until all
+        // brokers can read Kafka's batch format, Kafka batches must be converted to Pubsub's
+        // format, and large batches are rejected.
         self.service.reaches(Feature::LargeKafkaBatches);
 
         let mut admission = Admission::new(Port::Kafka);
@@ -182,9 +186,12 @@ struct Conversation {
     expects_raw_sasl: bool,
     /// The client id from the request header.
     client: String,
-    /// Used on the outside port only. For each partition, a channel that completes when the latest
-    /// append has finished. It yields the failed batch that the producer must resend before any
-    /// later one, if there is such a batch.
+    /// Keeps the appends to each partition in order. Used only on the outside port, where appends
+    /// are forwarded to the leader.
+    ///
+    /// Each channel completes when the partition's latest append has finished. If a batch has
+    /// failed and its producer must resend it before any later batch, the channel yields that
+    /// batch's producer and sequence number.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
     throttle: Throttle,
@@ -232,8 +239,8 @@ impl Conversation {
         let mut outbox = Outbox::default();
         let mut closed = std::pin::pin!(connection.closed());
 
-        // Close the connection when the broker becomes cut off from the coordinators. Pending
-        // requests would otherwise wait until the client's timeout.
+        // Close the connection when this broker loses contact with the group coordinators.
+        // Otherwise pending requests would wait until the client's timeout.
         let service = self.kafka.service.clone();
         let mut cut_off = std::pin::pin!(async {
             service.await_lost_coordinators(false).await;
@@ -246,8 +253,8 @@ impl Conversation {
                 return Err(Ended::CutOff);
             }
 
-            // Requests keep running while the client is slow to read, because a suspended request
-            // could block the store for all clients.
+            // Keep polling the requests in flight even while the client is slow to read responses.
+            // A request that is no longer polled could block the store for all clients.
             tokio::select! {
                 Some(answer) = answers.next(), if !answers.is_empty() => {
                     if let Some(answer) = answer {
@@ -302,8 +309,8 @@ impl Conversation {
         }
     }
 
-    /// Performs the part of a request that must happen in request order, and returns the rest as a
-    /// future.
+    /// Starts a request. The steps that must run in the order of arrival are completed before this
+    /// function returns. The remaining steps run in the returned future.
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
         if std::mem::take(&mut self.expects_raw_sasl) {
             return self.authenticate_raw(frame).map(Either::Left);
@@ -396,13 +403,13 @@ fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
     written.map(|to| Some(to.finish())).boxed()
 }
 
-/// Returns the code for a failed operation on a topic or one of its partitions.
+/// Returns the Kafka error code for a failed operation on a topic or one of its partitions.
 fn topic_code(error: &ServiceError) -> Code {
     match error.0.status {
         401 | 403 => Code::TopicAuthorizationFailed,
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
-        // Clients do not retry this code, and they display its message.
+        // Clients do not retry after `PolicyViolation`, and they display the error message.
         _ if error.is(ProblemCode::QuotaExceeded) => Code::PolicyViolation,
         _ => Code::NotLeaderOrFollower,
     }
@@ -411,7 +418,7 @@ fn topic_code(error: &ServiceError) -> Code {
 /// The topics of a request, with a value for each partition.
 type Topics<'a, T> = Vec<(&'a str, Vec<(i32, T)>)>;
 
-/// Maps each partition of each topic to its own result.
+/// Calls `answer` for each partition of each topic, and returns the results grouped by topic.
 fn each<T, A>(
     topics: Topics<'_, T>,
     mut answer: impl FnMut(&str, i32, T) -> A,

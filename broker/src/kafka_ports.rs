@@ -58,8 +58,8 @@ impl Ports {
         let outside = match config.kafka_outside_addr {
             Some(address) => {
                 let listener = bind(address, "PUBSUB_KAFKA_OUTSIDE_PORT")?;
-                // The default, `localhost`, suits `kubectl port-forward`. Every certificate that
-                // the Helm chart creates is valid for that name.
+                // The default host is `localhost`, which works with `kubectl port-forward`. Every
+                // certificate that the Helm chart creates is valid for `localhost`.
                 let here = format!("localhost:{}", listener.local_addr()?.port());
                 Some((
                     listener,

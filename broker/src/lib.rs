@@ -58,7 +58,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Runs the program: parses the arguments, serves until signaled to stop, and hands over leadership
-/// before it exits. Blocks.
+/// before exiting. Blocks the calling thread until the broker has stopped.
 ///
 /// # Errors
 /// Returns a human-readable error if the broker cannot start or continue.
@@ -115,7 +115,8 @@ impl Running {
         self.tasks.failed().await
     }
 
-    /// Hands over leadership, stops accepting, drains and closes. Takes at most about six seconds.
+    /// Stops the broker: hands over leadership, stops accepting connections, waits for the requests
+    /// in flight, and closes the store. Takes at most about six seconds.
     pub async fn stop(self) {
         self.tasks.stop(&self.broker).await;
     }
@@ -196,8 +197,8 @@ impl Shared {
             meta: Arc::new(Mutex::new(meta)),
             hard,
             endpoints: self.endpoints.clone(),
-            // Connections belong to the runtime that opened them, and the control thread has its
-            // own runtime.
+            // Create a separate client for the control thread. That thread has its own async
+            // runtime, and a connection belongs to the runtime that opened it.
             peers: PeerClient::new(self.secret.clone(), self.tls.clone(), &self.names),
             fatal: self.fatal.clone(),
             started: self.started,
@@ -212,8 +213,9 @@ impl Shared {
         Ok((task, handle))
     }
 
-    /// Creates a new set of links with its own connections. Clients' records, replication and other
-    /// requests each use their own set, so that they do not wait for each other.
+    /// Creates a new set of links (long-lived connections) to the other brokers. There are separate
+    /// sets for clients' records, for replication and for other requests, so that one kind of
+    /// traffic does not delay another.
     fn links(&self, control: &ControlHandle) -> Links {
         Links::new(
             self.me,
@@ -225,8 +227,8 @@ impl Shared {
     }
 
     fn leave(&self, control: &ControlHandle, stopping: &CancellationToken) -> Leave {
-        // This is used on the control thread, which has its own runtime and so needs its own
-        // connections.
+        // This client is used on the control thread. That thread has its own async runtime, so it
+        // cannot share connections with the main runtime.
         let peers = PeerClient::remembering(self.secret.clone(), self.tls.clone(), &self.names);
         Leave::new(
             self.me,
@@ -237,7 +239,8 @@ impl Shared {
         )
     }
 
-    /// Starts the tasks that register with discovery, and that notice when this broker is cut off.
+    /// Starts the task that detects when this broker is cut off from the cluster. If `url` is set,
+    /// also starts the task that registers this broker with the discovery service.
     fn keep_contact(
         &self,
         tasks: &mut shutdown::Tasks,
@@ -399,8 +402,8 @@ async fn bind_and_open(
             .clone()
             .map(|url| (url, listeners.announcement(&volume.hard, shared.run_id))),
     };
-    // Close the listeners in the meantime, so that clients get a refused connection and try another
-    // broker.
+    // Close the listeners while the volume is being replaced, so that clients get a refused
+    // connection and try another broker.
     drop(listeners);
     if let Err(reason) = rejoin.replace(volume).await {
         return Err(error).context(format!(

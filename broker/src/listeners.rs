@@ -1,4 +1,4 @@
-//! Binds a broker's ports, and serves those for clients.
+//! Binds a broker's ports, and starts serving the ports that clients use.
 
 use crate::config::Config;
 use crate::kafka::Kafka;

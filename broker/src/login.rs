@@ -1,8 +1,9 @@
 //! The console's login: OpenID Connect's authorization code flow with PKCE (RFC 7636), as a public
 //! client.
 //!
-//! Brokers store nothing. The browser keeps the [`Attempt`] in a cookie, so one broker can finish
-//! what another has started. A broker connects only to the token endpoint of a configured issuer.
+//! Brokers store no login state. The browser keeps the [`Attempt`] in a cookie, so a login that
+//! started on one broker can finish on another broker. A broker connects only to the token endpoint
+//! of a configured issuer.
 
 use crate::auth::LoginProvider;
 use base64::Engine;
@@ -15,14 +16,15 @@ use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The maximum length of the redirect URI, in bytes. It keeps a login attempt well below the size
-/// limit of a cookie.
+/// The maximum length of the redirect URI, in bytes. The URI is stored in the login cookie, and
+/// this limit keeps that cookie well below the maximum cookie size.
 const REDIRECT_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The timeout of a request to the token endpoint. It is shorter than the console's timeout, so
 /// that the user sees the cause of the failure.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Any client can cause a request to a provider, so the number of concurrent requests is limited.
+/// Limits the number of concurrent requests to identity providers. The limit is needed because any
+/// client can trigger such a request without authenticating.
 static EXCHANGES: Semaphore = Semaphore::const_new(32);
 
 /// Why a login failed.
@@ -42,16 +44,19 @@ pub(crate) enum LoginError {
     Unavailable(String),
 }
 
-/// A login that a browser has started. It needs no signature, because its only purpose is to prove
-/// that the browser that finishes the login is the one that started it.
+/// The state of a login in progress, which the browser stores in a cookie. The cookie needs no
+/// signature, because its only purpose is to prove that the same browser started and finished the
+/// login.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Attempt {
     /// The name of the issuer.
     pub(crate) provider: String,
-    /// Where the provider redirects the browser. Only the browser knows the console's public URL,
-    /// and the provider validates it.
+    /// The URL to which the identity provider redirects the browser after the login. The browser
+    /// supplies this URL, because the broker does not know the console's public URL. The provider
+    /// validates the URL.
     redirect_uri: String,
-    /// The source of the state, the nonce and the code verifier.
+    /// A random secret from which the OAuth `state`, the OIDC `nonce` and the PKCE code verifier
+    /// are derived.
     secret: String,
 }
 
@@ -78,8 +83,8 @@ impl Attempt {
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie).ok()?).ok()
     }
 
-    /// Derives a value for `purpose` from the secret. The state and the nonce appear in URLs, and
-    /// reveal nothing about the verifier.
+    /// Derives a value for `purpose` by hashing the secret. The derived `state` and `nonce` are
+    /// visible in URLs, but the PKCE code verifier cannot be computed from them.
     fn derive(&self, purpose: &str) -> String {
         digest(&format!("{purpose} {}", self.secret))
     }
@@ -119,7 +124,7 @@ impl Attempt {
         Ok(url)
     }
 
-    /// Exchanges the code that the browser brought back for an ID token. The caller must verify the
+    /// Exchanges the authorization code in `callback` for an ID token. The caller must verify the
     /// token.
     pub(crate) async fn redeem(
         &self,
@@ -163,7 +168,8 @@ impl Attempt {
     }
 }
 
-/// The parameters with which the provider sent the browser back.
+/// The query parameters that the identity provider adds when it redirects the browser back to the
+/// console.
 pub(crate) struct Callback<'a> {
     pub(crate) code: &'a str,
     pub(crate) state: &'a str,
@@ -194,7 +200,7 @@ async fn post(provider: &LoginProvider, form: &[(&str, &str)]) -> Result<Vec<u8>
     let _permit = EXCHANGES
         .try_acquire()
         .map_err(|_| unavailable("too many logins are waiting for it"))?;
-    // A form is encoded like a query.
+    // A form body has the same encoding as a URL's query string, so build it with a dummy URL.
     let form = Url::parse_with_params("form:", form).expect("a scheme alone is a URL");
     let request = provider
         .http

@@ -1,5 +1,5 @@
-//! Counters and gauges of one broker, with a registry of its own: several brokers may share a
-//! process.
+//! The counters and gauges of one broker. Each broker has its own registry, because several brokers
+//! may run in the same process.
 
 mod health;
 
@@ -11,39 +11,40 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use pubsub_core::invariants::Invariant;
 
-/// One label: how a request ended.
+/// The metric label for the outcome of a request or transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct OutcomeLabel {
     pub(crate) outcome: &'static str,
 }
 
-/// One label: a broken invariant.
+/// The metric label that identifies a violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct InvariantLabel {
     pub(crate) invariant: String,
 }
 
-/// One label: a partition of a topic, by name.
+/// The metric labels that identify a partition: the topic's name and the partition number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct PartitionLabel {
     pub(crate) topic: String,
     pub(crate) partition: u32,
 }
 
-/// One label: the id of a storage key, or `none`.
+/// The metric label for the id of a storage encryption key. Its value is `none` for unencrypted
+/// data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct KeyLabel {
     pub(crate) key: String,
 }
 
-/// Two labels: a group and a topic that it reads, by name.
+/// The metric labels for the name of a group and the name of a topic that the group reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct GroupLabel {
     pub(crate) group: String,
     pub(crate) topic: String,
 }
 
-/// Three labels: a group, the topic of its work queue, and a job state.
+/// The metric labels for a group, the topic of the group's work queue, and a job state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct StateLabel {
     pub(crate) group: String,
@@ -51,7 +52,8 @@ pub(crate) struct StateLabel {
     pub(crate) state: &'static str,
 }
 
-/// Three labels: a group, the topic of its work queue, and a cause of redelivery.
+/// The metric labels for a group, the topic of the group's work queue, and the cause of a
+/// redelivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct CauseLabel {
     pub(crate) group: String,
@@ -59,7 +61,7 @@ pub(crate) struct CauseLabel {
     pub(crate) cause: &'static str,
 }
 
-/// Two labels: a tenant and one of its quotas.
+/// The metric labels for a tenant and one of the tenant's quotas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct QuotaLabel {
     pub(crate) tenant: String,
@@ -71,7 +73,8 @@ pub(crate) struct QuotaLabel {
 #[derive(Default)]
 pub(crate) struct Metrics {
     registry: Registry,
-    /// The maximum number of replicas that have their own series.
+    /// The maximum number of partition replicas for which this broker exports per-partition
+    /// metrics.
     pub(crate) partitions_max: usize,
     publishes: Family<OutcomeLabel, Counter>,
     pub(crate) records_published: Counter,
@@ -113,7 +116,7 @@ pub(crate) struct Metrics {
     pub(crate) group_expired: Family<GroupLabel, Counter>,
     /// Records that a group's filter skipped.
     pub(crate) group_filtered: Family<GroupLabel, Counter>,
-    /// Dead letters of other groups that a group skipped.
+    /// The number of records that a group skipped because they are dead letters of another group.
     pub(crate) group_skipped_dead_letters: Family<GroupLabel, Counter>,
     pub(crate) store_free_bytes: Gauge,
     pub(crate) store_free_bytes_min: Gauge,
@@ -170,7 +173,8 @@ impl Metrics {
             help,
             &metrics.delayed_cancelled,
         );
-        // Also register these metrics under their 0.2.0 prefix, which dashboards may still use.
+        // Also register the delayed-record metrics under the prefix that release 0.2.0 used,
+        // because dashboards may still query those names.
         metrics.register_delayed("pubsub_later");
         metrics
     }
@@ -557,7 +561,7 @@ impl Metrics {
             .inc();
     }
 
-    /// Returns everything in Prometheus' text format.
+    /// Returns all metrics in the Prometheus text format.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)

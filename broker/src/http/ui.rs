@@ -150,9 +150,11 @@ async fn file(
     }
 }
 
-/// If the browser used `localhost`, returns the console's URL under the broker's advertised
-/// address. The page must be able to fail over to other brokers, and they accept its requests only
-/// if it was loaded from that address.
+/// Returns the URL to redirect the browser to, if the browser used `localhost` but the broker
+/// advertises `127.0.0.1` with the same port.
+///
+/// The console must be able to fail over to other brokers. Those brokers accept the console's
+/// requests only if the page was loaded from an advertised address.
 fn address_for(headers: &HeaderMap, api_base: &str) -> Option<String> {
     let port = headers
         .get(header::HOST)?
@@ -206,12 +208,13 @@ fn policy(app: &App) -> String {
     let mut policy = POLICY.to_owned();
     let image = app.current_image();
     for broker in image.iter().flat_map(|image| image.brokers.values()) {
-        // An address with other characters could be misread as policy syntax.
+        // Allow only plain characters in an address. Any other character could be misread as
+        // Content Security Policy syntax.
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b":/.-[]".contains(&byte);
         if broker.api_base.bytes().all(plain) {
             policy.push(' ');
             policy.push_str(broker.api_base.trim_end_matches('/'));
-            // With a trailing slash, the source matches every path below it.
+            // With a trailing slash, the policy allows every path under the broker's URL.
             policy.push('/');
         }
     }
@@ -265,7 +268,7 @@ mod tests {
         );
         for (host, api_base) in [
             ("127.0.0.1:8081", own),
-            // A forwarded port.
+            // With port forwarding, the browser's port differs from the advertised port.
             ("localhost:9000", own),
             ("localhost:8080", "http://pubsub-broker-0.pubsub:8080"),
         ] {

@@ -25,11 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The bounds of a request's timeout. There is a minimum because clients send 0 when they do not
-/// want to wait for a change to propagate, but still expect the change's result.
+/// The lower and upper bounds of an admin request's timeout. The lower bound is needed because
+/// clients send a timeout of 0 when they do not want to wait for a change to propagate. Those
+/// clients still expect the result of the change.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// The number of topics of a request, and of partitions per topic, that are changed concurrently.
+/// The maximum number of topics that one request changes concurrently. The same limit applies to
+/// the partitions of each topic.
 const AT_ONCE: usize = 16;
 
 /// An error code with its message.
@@ -122,7 +124,7 @@ impl Admin {
         topic.map_err(|error| refused(&error, Code::InvalidRequest))
     }
 
-    /// Changes a topic, and returns an image that has the change.
+    /// Changes a topic, and returns a version of the cluster metadata that includes the change.
     async fn change(&self, topic: &Topic, change: TopicChange) -> ServiceResult<Arc<Image>> {
         let change = Change::topic(topic.name.clone(), None, change);
         Ok(self

@@ -70,7 +70,8 @@ impl Conversation {
         let mut topics = Vec::<Topic>::new();
         let mut wanted = Vec::new();
         let resolved = each(fetch.topics, |name, index, from| {
-            // An error is reported at once, without waiting for the other partitions.
+            // If a partition has an error, respond immediately instead of waiting for records in
+            // the other partitions.
             let (topic, at) = self
                 .place(name, index)
                 .inspect_err(|_| wait = Duration::ZERO)?;
@@ -129,9 +130,10 @@ impl Conversation {
 
 /// Returns one result for each wanted partition.
 ///
-/// `only_here` is set for clients that can reach every broker, and unset on the outside port. There
-/// the request's leader epoch is ignored. Outside clients are not given leader epochs, and some of
-/// them then send the first epoch instead of none.
+/// `only_here` is `true` for clients that can reach every broker. It is `false` on the outside
+/// port, which serves clients that can reach only one address. On that port, the leader epoch in
+/// the request is ignored. The port does not report leader epochs, and some clients then send the
+/// first epoch instead of omitting the epoch.
 pub(crate) async fn fetched(
     service: &Service,
     cx: &Context,
@@ -172,7 +174,8 @@ pub(crate) async fn fetched(
         by_partition.insert(cursor.at, refused(topic_code(error)));
     }
 
-    // A partition that the request lists twice has its result only the first time.
+    // If the request lists a partition twice, the first entry gets the result and the second gets
+    // `InvalidRequest`.
     let results = wanted.iter().map(|(at, _)| {
         let result = by_partition.remove(at);
         result.unwrap_or_else(|| refused(Code::InvalidRequest))
@@ -180,8 +183,8 @@ pub(crate) async fn fetched(
     (results.collect(), filled.lease)
 }
 
-/// Converts the batches of a page to Kafka's format, until the bytes left in the response are used
-/// up.
+/// Converts the batches that were read from one partition to Kafka's format. Stops when the
+/// response has no space left, according to `bytes_left`.
 fn convert_page(
     cursor: &Cursor,
     page: &Page,
@@ -201,8 +204,8 @@ fn convert_page(
     let mut bytes = 0;
     let mut end = 0;
     for batch in page.batches.iter().filter(|_| code == Code::None) {
-        // Check the size limit again, because batches that were compressed for HTTP grow many times
-        // larger when they are converted.
+        // Check the size limit again during conversion. Batches that were published over HTTP and
+        // stored compressed can become many times larger in Kafka's format.
         if bytes >= cursor.bytes_max.min(*bytes_left) {
             break;
         }

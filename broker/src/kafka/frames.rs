@@ -46,7 +46,7 @@ pub(super) struct Frames<R> {
     input: BytesMut,
     /// The memory lease of the request that is being read.
     lease: Option<RequestLease>,
-    /// The deadline for reading the rest of that request.
+    /// The deadline for receiving the rest of the request that is being read.
     deadline: Option<Instant>,
 }
 
@@ -112,7 +112,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.lease.is_some()
     }
 
-    /// Restarts the current request's timeout when reading resumes.
+    /// Resets the timeout of the request that is being read. A new timeout starts when reading
+    /// resumes.
     pub(super) fn restart_timeout(&mut self) {
         self.deadline = None;
     }
@@ -143,8 +144,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let frame = self.input.split_to(length);
         // Copy the remaining input, which would otherwise keep the request's allocation alive.
         self.input = BytesMut::from(&self.input[..]);
-        // Only large requests keep their lease. Small fetches can wait a long time for records, and
-        // their number is bounded per connection.
+        // Only a large request keeps its memory lease after it has been read. A small request
+        // releases the lease, because it may be a fetch that waits a long time for records. Memory
+        // use stays bounded, because each connection can have only a limited number of requests in
+        // flight.
         Ok(Some((
             frame,
             self.lease

@@ -1,5 +1,5 @@
-//! `DescribeLogDirs`: the disk space that this broker's replicas use. Kafka UIs use it to see that
-//! the broker is present.
+//! `DescribeLogDirs`: reports the disk space that this broker's replicas use. Kafka UIs also send
+//! this request to check whether the broker is online.
 
 use super::{Begun, Conversation, deferred};
 use pubsub_core::kafka::Code;

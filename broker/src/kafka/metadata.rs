@@ -17,7 +17,8 @@ use uuid::Uuid;
 const LEARN_WITHIN: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Kafka's ACL operations, as bits of the authorized operations.
+/// The bits that represent Kafka's ACL operations in the "authorized operations" fields of a
+/// response.
 const READ: i32 = 1 << 3;
 const WRITE: i32 = 1 << 4;
 const CREATE: i32 = 1 << 5;
@@ -37,8 +38,8 @@ impl Conversation {
     pub(super) async fn metadata(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         self.kafka.know_all().await;
         let (wanted, options) = requests::metadata(request, v)?;
-        // An empty response would mean that there are no topics. Closing the connection makes the
-        // client try another broker instead.
+        // If this broker has no cluster metadata yet, close the connection so that the client tries
+        // another broker. An empty response would wrongly indicate that there are no topics.
         let image = self
             .kafka
             .service
@@ -80,8 +81,9 @@ impl Conversation {
 }
 
 impl Kafka {
-    /// Waits until the Kafka addresses of all live brokers are known, but only shortly after
-    /// startup. A client that learns of only one broker cannot fail over.
+    /// Waits until the Kafka addresses of all live brokers are known, because a client that learns
+    /// of only one broker cannot fail over. Stops waiting once `LEARN_WITHIN` has passed since
+    /// startup.
     pub(super) async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -100,8 +102,8 @@ impl Kafka {
         let image = self.service.current_image();
         let is_alive = |id: BrokerId| image.as_ref().is_some_and(|image| image.is_alive(id));
         let known = self.service.kafka_addresses();
-        // If no known broker is alive, list this one anyway, because clients need at least one
-        // broker to send their retry to.
+        // If none of the known brokers is alive, list the local broker anyway. Clients need at
+        // least one broker to send their retry to.
         let has_live = known.keys().copied().any(is_alive);
         let is_listed = |id| include_fenced || is_alive(id) || (!has_live && id == self.service.id);
         let node = |(id, address): (BrokerId, String)| {
@@ -123,9 +125,9 @@ impl Kafka {
             .collect()
     }
 
-    /// Returns the broker to report as the controller. Clients send admin changes to it, so it must
-    /// be a broker that they can reach. It need not be the real controller, because every broker
-    /// forwards changes there.
+    /// Returns the broker to report as the controller. Clients send admin requests to the reported
+    /// broker, so they must be able to reach it. It need not be the real controller, because every
+    /// broker forwards changes to the real controller.
     pub(super) fn controller_among(&self, nodes: &Nodes) -> i32 {
         let mut choices = self
             .service
@@ -195,8 +197,9 @@ impl Kafka {
                     partition,
                 })
         });
-        // If this broker is cut off, this call marks the connection for closing. Ignore the error,
-        // because the client still needs the response to learn of the other brokers.
+        // If this broker is cut off from the cluster, this call marks the connection for closing
+        // and returns an error. Ignore the error, because the client still needs the response to
+        // discover the other brokers.
         let _ = self.service.require_contact(cx, partitions);
 
         let mut metadata = Metadata {
@@ -233,7 +236,8 @@ fn creatable(name: &str) -> Option<TopicName> {
         .filter(|name| !name.is_internal())
 }
 
-/// Returns the authorized operations on a topic that the caller may describe.
+/// Returns the operations that the caller may perform on a topic, as a bit set. The caller must
+/// already be known to have permission to describe the topic.
 fn topic_operations(cx: &Context, name: &str) -> i32 {
     let granted = cx.topic_permissions(name);
     let by_grant = [

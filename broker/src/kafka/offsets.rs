@@ -1,5 +1,5 @@
-//! `ListOffsets` and `OffsetForLeaderEpoch`: where partitions, times and leader epochs begin and
-//! end.
+//! `ListOffsets` and `OffsetForLeaderEpoch`: look up the start or end offset of a partition, the
+//! offset for a timestamp, or the end offset of a leader epoch.
 
 use super::fetch::{ResolvedPartition, check_epoch, epoch_number, place_in};
 use super::{Begun, Conversation, deferred, each, topic_code};
@@ -31,9 +31,10 @@ impl Conversation {
                 let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else {
                     return Ok(None);
                 };
-                // On the outside port, clients send no current leader epoch, so the request may
-                // reach a former leader. Cap the epoch at that leader's own, because an "unknown
-                // epoch" response would make the client reset its offset.
+                // Clients of the outside port do not send the current leader epoch, so the request
+                // may reach a former leader that does not know the requested epoch. Limit the
+                // requested epoch to that leader's epoch. Otherwise the response would be "unknown
+                // epoch", which makes the client reset its offset.
                 let epoch = if only_here {
                     epoch
                 } else {
@@ -91,9 +92,11 @@ impl Conversation {
     }
 }
 
-/// Returns the result for one partition of a `ListOffsets` request of version `v`. `only_here` is
-/// set for clients that can reach every broker. It is unset on the outside port, whose clients are
-/// not given leader epochs.
+/// Returns the result for one partition of a `ListOffsets` request of version `v`.
+///
+/// `only_here` is `true` for clients that can reach every broker. It is `false` for clients of the
+/// outside port, which can reach only one address. Responses to those clients contain no leader
+/// epoch.
 pub(crate) async fn listed(
     service: &Service,
     cx: &Context,
@@ -119,7 +122,8 @@ pub(crate) async fn listed(
     }
 }
 
-/// Returns an offset with its timestamp and leader epoch, if there is one.
+/// Returns the offset that `spec` selects, with its timestamp and leader epoch. Returns `None` if
+/// there is no such offset.
 async fn look_up(
     service: &Service,
     view: &LeaderView,

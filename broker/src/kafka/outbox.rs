@@ -37,8 +37,8 @@ impl Outbox {
     ) -> std::io::Result<()> {
         loop {
             writer.write_all_buf(&mut self.piece).await?;
-            // Drop the written piece. Even when empty, it would keep its response and the memory
-            // lease alive.
+            // Drop the piece that was just written. Although it is now empty, it still references
+            // the response's buffer, which would keep the buffer and its memory lease alive.
             self.piece = Bytes::new();
             let Some(response) = self.responses.front_mut() else {
                 break;

@@ -24,8 +24,9 @@ pub(crate) fn node(address: &str) -> anyhow::Result<Node> {
         .with_context(|| format!("PUBSUB_KAFKA_OUTSIDE_ADVERTISED is {address:?}: use host:port"))
 }
 
-/// Describes the cluster as if `node` were its only broker. Leader epochs are omitted, because
-/// brokers learn of a new leader at different times and must all report the same metadata.
+/// Describes the cluster as if `node` were its only broker. Every broker must report the same
+/// metadata on the outside port. Leader epochs are therefore omitted, because brokers learn of a
+/// new leader at different times.
 pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     described.nodes = vec![node.clone()];
     described.controller = ID;
@@ -45,10 +46,11 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     }
 }
 
-/// Returns whether `batch` comes after `failed` in the same producer's sequence, so that `failed`
-/// must be resent first. Such a batch must not reach the leader, which would report a sequence gap.
-/// Some clients react to that by restarting their sequence and resending records that were already
-/// stored.
+/// Returns whether `batch` comes after the batch `failed` in the same producer's sequence. In that
+/// case `failed` must be resent first.
+///
+/// If `batch` reached the leader first, the leader would report a sequence gap. Some clients react
+/// to a gap by restarting their sequence and resending records that were already stored.
 pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> bool {
     let of_same = |(failed, batch): &(Producer, Producer)| {
         (failed.id, failed.epoch) == (batch.id, batch.epoch)
@@ -62,8 +64,9 @@ pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> boo
 }
 
 impl Conversation {
-    /// Sends records to their leader, on this or another broker. Appends to one partition run one
-    /// at a time, because they could overtake each other on the way to another broker.
+    /// Sends records to the partition's leader, which may be this broker or another broker. Appends
+    /// to the same partition run one at a time, because concurrent appends could be reordered on
+    /// the way to another broker.
     pub(super) fn append_in_line(
         &mut self,
         place: TopicPartition,
@@ -73,8 +76,8 @@ impl Conversation {
         let (done, next) = oneshot::channel();
         let before = self.lines.insert(place, next);
 
-        // Spawn a task so that the append runs even if nothing polls the returned future. The
-        // client may expect no response, and send nothing more.
+        // Spawn a task so that the append runs even if the returned future is never polled. That
+        // can happen if the client expects no response and sends no further requests.
         let appended = tokio::spawn(async move {
             let failed = match before {
                 Some(before) => before.await.ok().flatten(),
@@ -85,8 +88,8 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // Do not make later batches wait for one that was rejected because of its sequence
-                // or its transaction, because the client might never resend it.
+                // If this batch was rejected because of its sequence number or its transaction, do
+                // not block later batches until it is resent. The client might never resend it.
                 let decided = matches!(
                     appended,
                     Ok(_)
@@ -96,7 +99,7 @@ impl Conversation {
                 );
                 (appended, producer.filter(|_| !decided))
             };
-            // There may be no later append waiting for this one.
+            // Sending fails if no later append is waiting for this append, which is harmless.
             let _ = done.send(failed);
             appended
         });

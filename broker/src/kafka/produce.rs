@@ -33,10 +33,13 @@ use transactional::{Unverified, Verdict, number_for};
 /// The state that a connection keeps between Produce requests.
 #[derive(Default)]
 pub(super) struct Producing {
-    /// For each partition, a producer's first batch (sequence 0) if it was rejected as too large.
-    /// The client splits and resends that batch, and the batches that are already in flight must
-    /// not overtake it. The log's own check is not enough, because a log that may have forgotten
-    /// producers lets an unknown producer start at any sequence number.
+    /// For each partition, identifies a producer's first batch (sequence 0) if that batch was
+    /// rejected as too large.
+    ///
+    /// The client splits the rejected batch and resends it. Later batches that are already in
+    /// flight must not be appended before it. The log's sequence check does not always prevent
+    /// that: if the log may have discarded the state of some producers, it lets an unknown producer
+    /// start at any sequence number.
     too_large: HashMap<TopicPartition, Producer>,
     unverified: Unverified,
     confirmed: Confirmed,
@@ -58,7 +61,8 @@ struct Pending {
     log_start: Option<Offset>,
 }
 
-/// A batch in flight, or the result with which it was rejected.
+/// The state of a submitted batch: `Ok` if the batch is in flight, or `Err` with the response for
+/// its partition if it was rejected.
 type Submitted = Result<Pending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
@@ -179,7 +183,8 @@ impl Conversation {
         let at = partition.and_then(|partition| topic.partition(partition).ok());
         let at = at.ok_or_else(|| unknown_partition(name, index))?;
 
-        // A leader appends the first batch of a transaction only with the transaction's number.
+        // The coordinator assigns a number to each transaction. The leader appends the first batch
+        // of a transaction only if the batch carries that number.
         let is_transactional = producer_of(records).is_some();
         let transaction_number = if is_transactional {
             number_for(verdict, at)?
@@ -197,7 +202,8 @@ impl Conversation {
             .await;
         let mut append = begun.map_err(|error| failed(&error))?;
         if options.forward {
-            // A forwarded append is not queued yet, so the connection must keep it in order.
+            // An append that will be forwarded has not entered the leader's queue yet. This
+            // connection must therefore keep the partition's appends in order itself.
             append = self.append_in_line(at, producer, append);
         }
 
@@ -208,7 +214,8 @@ impl Conversation {
         })
     }
 
-    /// Validates a batch, and keeps it from overtaking a first batch that was too large.
+    /// Validates a batch. Also rejects the batch if the same producer's first batch was rejected as
+    /// too large and has not been resent yet, so that records stay in order.
     async fn check_batch(
         &mut self,
         topic: &Topic,
@@ -361,7 +368,7 @@ fn code_of(error: &AppendError) -> Code {
         // Only HTTP publishes have idempotency keys.
         AppendError::KeyReused | AppendError::Repartitioned => Code::InvalidRequest,
         AppendError::StorageFull => Code::KafkaStorageError,
-        // Clients retry this code.
+        // Clients retry after `RequestTimedOut`.
         AppendError::Overloaded
         | AppendError::TooManyDelayed
         | AppendError::TimedOut

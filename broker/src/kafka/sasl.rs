@@ -35,10 +35,12 @@ impl Conversation {
         })
     }
 
-    /// Serves `SaslAuthenticate`. Clients send it again before their token expires.
+    /// Serves `SaslAuthenticate`. Clients repeat this request to reauthenticate before their token
+    /// expires.
     ///
     /// # Errors
-    /// [`Ended::Undecided`] while the token can't be checked: SASL has no error that clients retry.
+    /// Returns [`Ended::Undecided`] if the token cannot be checked yet. That error closes the
+    /// connection, because SASL has no error code after which clients retry.
     pub(super) fn authenticate(&mut self, token: Option<&str>, to: Writer, v: i16) -> Begun {
         match self.log_in(token) {
             Ok(()) => Ok(now(to, |to| {

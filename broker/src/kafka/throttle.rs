@@ -18,8 +18,8 @@ const THROTTLE_MS_MAX: u64 = 20_000;
 /// The maximum time that a connection is muted, in milliseconds.
 const MUTED_MS_MAX: u64 = 24 * 3_600_000;
 
-/// Records whether a connection is muted, meaning that no requests are read from it, and why and
-/// until when. Clones share the state.
+/// The throttling state of a connection. While a connection is muted, no requests are read from it.
+/// The state records which quota was exceeded and when the muting ends. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Throttle(Arc<Mutex<State>>);
 
@@ -46,14 +46,14 @@ impl Throttle {
         throttle_ms
     }
 
-    /// Returns the next request once the connection is not muted. Until then the request holds no
-    /// memory.
+    /// Waits until the connection is no longer muted, and then returns the next request. No memory
+    /// is reserved for the request during the wait.
     ///
     /// # Errors
-    /// As [`Frames::next`].
+    /// See [`Frames::next`].
     ///
     /// # Cancel safety
-    /// As [`Frames::next`].
+    /// See [`Frames::next`].
     pub(super) async fn next_frame(
         &self,
         (service, cx): (&Service, &Context),

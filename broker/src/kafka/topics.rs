@@ -119,7 +119,7 @@ impl Conversation {
                 service.default_replication_factor(),
                 self.kafka.auto_creates_topics,
             )),
-            // The empty name means the cluster-wide dynamic broker settings.
+            // An empty resource name refers to the cluster-wide dynamic broker settings.
             OF_BROKER if name.is_empty() => Ok(Vec::new()),
             OF_BROKER => Err((
                 Code::InvalidRequest,
@@ -194,7 +194,8 @@ async fn create(
     created?.ok_or_else(already)
 }
 
-/// Deletes a topic. If it is given by id, fills in its name.
+/// Deletes a topic. If `topic` specifies an id, this function also stores the topic's name in
+/// `topic`.
 async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result<(), Refused> {
     if topic.name.is_some() == topic.id.is_some() {
         return Err((

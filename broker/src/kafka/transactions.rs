@@ -20,10 +20,12 @@ pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
         (Refused::Member(MemberError::Coordinator(GroupError::Transaction { cause })), _) => {
             transactions::code_of(*cause, api, v)
         }
-        // Clients retry a Produce request after this code, and keep their metadata.
+        // After `NotEnoughReplicas`, clients retry the Produce request without discarding their
+        // cached metadata.
         (_, Code::CoordinatorNotAvailable) if api == Api::Produce => Code::NotEnoughReplicas,
-        // `IllegalGeneration` is the only such code that is not fatal for a producer. The producer
-        // aborts the transaction, and its consumer rejoins the group.
+        // Of the error codes for outdated group membership, only `IllegalGeneration` is not fatal
+        // for a producer. After that code, the producer aborts the transaction and the
+        // application's consumer rejoins the group.
         (_, Code::StaleMemberEpoch | Code::RebalanceInProgress) => Code::IllegalGeneration,
         (_, code) => code,
     }
@@ -81,7 +83,8 @@ impl Conversation {
                         .init_producer(&cx, &id, timeout_ms, current, forward)
                         .await
                 }
-                // A producer that is only idempotent needs no coordinator.
+                // A producer without a transactional id is only idempotent, so it needs no
+                // transaction coordinator.
                 None => Ok(ProducerEpoch {
                     id: random_producer_id(),
                     epoch: 0,
@@ -111,7 +114,8 @@ impl Conversation {
                 .await
             {
                 Ok(results) if results.iter().all(Result::is_ok) => vec![Code::None; all.len()],
-                // One rejected partition fails the whole request, so the others were not added.
+                // If one partition is rejected, the whole request fails and none of its partitions
+                // is added to the transaction.
                 Ok(results) => {
                     let errors = results
                         .iter()

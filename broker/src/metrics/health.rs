@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicU64;
 struct FaultLabel {
     broker: u32,
     cause: &'static str,
-    /// The other end of a link, or empty.
+    /// For a faulty link between two brokers, the broker at the other end. Empty for other faults.
     peer: String,
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct Connection(Arc<State>);
 struct State {
     closed: CancellationToken,
     draining: CancellationToken,
-    /// The connection's share of its listener's file descriptors.
+    /// The permit that counts this connection against its listener's limit on file descriptors.
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     is_over_limit: bool,
     is_prompt: AtomicBool,
@@ -29,8 +29,9 @@ impl Connection {
         }))
     }
 
-    /// Returns whether the broker has too many clients, and accepted this connection only to
-    /// respond to a probe or to reject its requests.
+    /// Returns whether this connection was accepted while the broker was at its limit on client
+    /// connections. The broker only responds to health probes on such a connection, and rejects all
+    /// other requests.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.0.is_over_limit
     }
@@ -67,7 +68,8 @@ impl Connection {
         self.0.draining.cancelled().await;
     }
 
-    /// Makes the task that serves the connection drop it, with everything that is still unsent.
+    /// Signals the task that serves this connection to close it immediately. Unsent data is
+    /// discarded.
     pub(crate) fn close(&self) {
         self.0.closed.cancel();
     }

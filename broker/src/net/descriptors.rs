@@ -19,12 +19,14 @@ const DESCRIPTORS_MAX: u64 = if cfg!(target_os = "macos") {
 } else {
     1 << 20
 };
-/// The bounds on the number of descriptors that are reserved for uses other than clients.
+/// The minimum and maximum number of file descriptors that are reserved for everything except
+/// client connections.
 const RESERVED_MIN: usize = 512;
 const RESERVED_MAX: usize = 8_192;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The limit applies to the process, so all client listeners share one budget.
+/// The file descriptor budget. The operating system's limit applies to the whole process, so all
+/// client listeners share this one budget.
 static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
     let limit = getrlimit(Resource::Nofile)
         .current
@@ -44,12 +46,14 @@ pub(crate) enum Port {
 
 /// Decides which connections one listener keeps.
 ///
-/// Clients use the shared budget. All other connections use the listener's own reserve, where a new
-/// connection replaces the oldest, so that idle connections cannot lock out a probe or a peer.
+/// Client connections use a budget of file descriptors that all client listeners share. All other
+/// connections use a small reserve that belongs to this listener. When the reserve is full, a new
+/// connection replaces the oldest connection in the reserve. Idle connections therefore cannot lock
+/// out health probes or other brokers.
 pub(crate) struct Admission {
     port: Port,
     reserve: Arc<Semaphore>,
-    /// The connections that may use the reserve, oldest first.
+    /// The connections that may still hold a permit from `reserve`, oldest first.
     in_reserve: VecDeque<Connection>,
     warned_at: Option<Instant>,
 }
@@ -167,8 +171,9 @@ impl Budget {
         }
     }
 
-    /// Returns the number of descriptors reserved for a listener. Together, the listeners get a
-    /// quarter of the reserved descriptors. The rest is for storage and authenticated peers.
+    /// Returns the number of file descriptors that are reserved for one listener. All listeners
+    /// together get a quarter of `self.reserved`. The other three quarters are for storage and for
+    /// authenticated connections between brokers.
     fn reserve_of(&self, port: Port) -> usize {
         match port {
             Port::Peer => self.reserved.div_ceil(8),

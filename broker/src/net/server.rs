@@ -27,18 +27,22 @@ use tower::{Service, ServiceExt};
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long a new connection may stay open without sending anything.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take to send the next request's head, which also limits how long a
-/// connection may be idle. It is longer than the idle timeouts of clients and proxies (a minute or
-/// two) and of load balancers (ten minutes), so that they close first. If the broker closed a
-/// connection just as a client sent a request, the client could not know the request's outcome.
+/// How long a client may take to send the headers of its next request. This timeout also limits how
+/// long a connection may be idle.
+///
+/// The value exceeds the idle timeouts of clients and proxies (a minute or two) and of load
+/// balancers (ten minutes), so that they close an idle connection before the broker does. If the
+/// broker closed a connection just as a client sent a request, the client could not know the
+/// request's outcome.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
-/// The maximum size of a request head, in bytes. The head is buffered before its token can be
-/// checked.
+/// The maximum size of a request line and its headers, in bytes. The broker has to buffer this much
+/// before it can check the client's token.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
-/// The number of unsent bytes that the kernel buffers for a socket, beyond those in flight. The
-/// default is megabytes for each stalled client, which count against a container's memory limit but
-/// not against the memory budget.
+/// The maximum number of unsent bytes that the kernel buffers for a socket, in addition to the
+/// bytes in flight. By default, the kernel buffers megabytes for each stalled client. That memory
+/// counts against the container's memory limit, but the broker's memory budget does not account for
+/// it.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
@@ -112,7 +116,8 @@ where
     Ok(())
 }
 
-/// Serves requests until the client disconnects, or the connection or the listener has drained.
+/// Serves requests on one connection until the client disconnects. If the connection is set to
+/// drain or the listener is stopped, finishes the requests in flight and then returns.
 async fn serve_connection<S>(
     builder: &auto::Builder<TokioExecutor>,
     (stream, via): (Socket, Via),
@@ -170,7 +175,8 @@ pub(crate) async fn accept(
                 return Some((stream, from, admitted));
             }
             Err(error) => {
-                // Out of file descriptors. Wait for other connections to close and free some.
+                // The process has probably run out of file descriptors. Wait briefly, so that other
+                // connections can close and free some.
                 tracing::warn!(%error, "a connection was not accepted");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -178,8 +184,8 @@ pub(crate) async fn accept(
     }
 }
 
-/// Limits for how long a client that reads nothing keeps its connection, and how much kernel memory
-/// it holds meanwhile.
+/// Sets socket options that protect against a client that has stopped reading. They limit how long
+/// the connection stays open, and how much kernel memory it uses.
 #[cfg(target_os = "linux")]
 fn limit_stalled_client(stream: &TcpStream) {
     // A socket that rejects these options still works.

@@ -1,5 +1,6 @@
-//! TLS for incoming connections: the cluster's key for the cluster's own processes, and a
-//! certificate for all other clients. Encrypted and plain connections use the same port.
+//! TLS for incoming connections. Connections from the cluster's own processes use the cluster's
+//! key, and all other connections use a certificate. Encrypted and plain connections use the same
+//! port.
 
 use anyhow::Context;
 use pubsub_client::peer_tls::PeerTls;
@@ -31,9 +32,10 @@ pub(crate) type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 /// The TLS configuration of a listener.
 #[derive(Clone, Default)]
 pub(crate) struct Encryption {
-    /// For processes of the cluster.
+    /// The TLS configuration for connections from the cluster's own processes.
     pub(crate) cluster: Option<PeerTls>,
-    /// For all other clients.
+    /// The TLS configuration for clients that are not processes of the cluster. It changes when the
+    /// certificate is renewed.
     pub(crate) certificate: Option<watch::Receiver<Arc<ServerConfig>>>,
     /// Whether plain connections are rejected.
     pub(crate) only: bool,
@@ -60,8 +62,8 @@ impl Encryption {
     }
 
     fn offer(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        // Processes of the cluster are the only clients that accept a raw public key and no other
-        // certificate type.
+        // A client that accepts only a raw public key must be one of the cluster's own processes,
+        // because no other client makes that request.
         if hello.server_cert_types() == Some(&[CertificateType::RawPublicKey]) {
             return self.cluster.as_ref().map(PeerTls::server);
         }
@@ -74,7 +76,8 @@ impl Encryption {
 /// The contents of the certificate file and the key file.
 type Files = [Vec<u8>; 2];
 
-/// A certificate in a directory, as `tls.crt` and `tls.key`, which another program renews.
+/// A TLS certificate that is loaded from the files `tls.crt` and `tls.key` in a directory. Another
+/// program renews these files.
 pub(crate) struct Certificate {
     directory: PathBuf,
     /// The most recently read file contents, whether or not they are valid.

@@ -1,6 +1,6 @@
-//! Remembers the addresses that peers' names resolved to. When a Helm release is uninstalled, the
-//! Service that provides the brokers' names is deleted first, while the brokers still need to reach
-//! each other.
+//! Caches the IP addresses to which other brokers' host names resolved. The cache is needed when a
+//! Helm release is uninstalled. The Kubernetes Service that provides the host names is deleted
+//! first, while the brokers still need to reach each other.
 
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -62,7 +62,7 @@ impl tower::Service<Name> for Resolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let resolver = self.clone();
         Box::pin(async move {
-            // The connector fills in the port.
+            // Port 0 is a placeholder. The HTTP connector replaces it with the real port.
             let found = tokio::net::lookup_host((name.as_str(), 0))
                 .await
                 .map(Iterator::collect);

@@ -1,10 +1,12 @@
-//! The address of every broker, merged from all sources: the image, discovery, configuration and
-//! gossip. Until one of these sources has a broker's address, it comes from the last image that was
-//! stored on this volume.
+//! The address of every broker, merged from four sources: the image (the cluster metadata),
+//! discovery, configuration and gossip. If none of these sources has a broker's address yet, the
+//! address comes from the last image that was stored on this broker's volume.
 //!
-//! The image takes precedence, unless discovery reports that the broker has restarted with the same
-//! volume since then. A restarted broker's new addresses can't be in an image until it has
-//! registered. Only the image can remove a broker (D1).
+//! The image normally takes precedence. The exception is a broker that, according to discovery, has
+//! restarted with the same volume since it was recorded in the image. The image cannot contain that
+//! broker's new addresses until the broker has registered again.
+//!
+//! Only the image can remove a broker (D1).
 
 use pubsub_core::control::gossip::GossipEntry;
 use pubsub_core::control::image::{BrokerEntry, Image};
@@ -37,11 +39,12 @@ struct Sources {
     gossiped: BTreeMap<BrokerId, Endpoint>,
     /// The brokers' Kafka addresses, as `host:port`.
     kafka: BTreeMap<BrokerId, String>,
-    /// Addresses from before this process started. If all brokers restart without discovery, these
-    /// are their only way to find each other.
+    /// The addresses that were stored on disk before this process started. If all brokers restart
+    /// and discovery is unavailable, the brokers can find each other only through these addresses.
     remembered: BTreeMap<BrokerId, Endpoint>,
-    /// The last volume and boot number of each forgotten broker. They are used to ignore its stale
-    /// entry, which the discovery service keeps listing until that service restarts.
+    /// The last volume id and boot number of each broker that was removed from the cluster. The
+    /// discovery service keeps listing a removed broker until the service restarts. These values
+    /// identify that stale entry, so that it can be ignored.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
 }
 
@@ -162,9 +165,9 @@ impl Endpoints {
         self.read().best(id)
     }
 
-    /// Returns all known addresses of a broker, best first. A broker that has moved or lost its
-    /// volume may not be at its registered address, and it can renew its registration only once it
-    /// has been reached.
+    /// Returns all known addresses of a broker, most preferred first. The registered address alone
+    /// is not enough, because a broker that has moved or lost its volume may have a different
+    /// address. Such a broker can update its registration only after another broker has reached it.
     pub(crate) fn every(&self, id: BrokerId) -> Vec<Endpoint> {
         let sources = self.read();
         let told = [&sources.configured, &sources.gossiped, &sources.remembered];

@@ -24,13 +24,14 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 /// The maximum number of requests queued for one broker.
 const QUEUE_MAX: usize = 1_024;
-/// The maximum number of outstanding requests to one broker. With more, the connection is closed.
+/// The maximum number of outstanding requests to one broker. If this limit is exceeded, the
+/// connection is closed.
 const OWED_MAX: usize = 100_000;
 /// An idle connection is closed after this many seconds, before any network device on the path
 /// drops it.
 const IDLE_SECONDS: u32 = 30;
-/// The number of seconds of silence after which a connection with outstanding requests is closed.
-/// Until then, the peer is pinged once per second.
+/// If a connection has outstanding requests and receives nothing for this many seconds, it is
+/// closed. While waiting, this broker pings the peer once per second.
 const SILENT_SECONDS: u32 = 4;
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
@@ -39,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// No connection, so nothing was sent.
+    /// There was no connection, so the request was not sent.
     #[error("there is no connection to the broker")]
     NotSent,
     /// The request may have been applied.
@@ -58,7 +59,8 @@ pub(crate) const CHALLENGE_HEADER: &str = "pubsub-challenge";
 /// The header of the upgrade response that carries the newest request kind that the peer supports.
 pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
 
-/// The header of the upgrade response that indicates that one signature is enough inside TLS.
+/// The header of the upgrade response with which the receiver indicates that, on a TLS connection,
+/// the sender needs to sign only its first group of requests.
 pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 
 /// A plain or encrypted connection, as the HTTP client creates it.
@@ -110,7 +112,7 @@ impl Links {
         }))
     }
 
-    /// Returns the client for requests to other brokers that use no link.
+    /// Returns the HTTP client for requests to other brokers that are not sent over a link.
     pub(crate) fn peers(&self) -> &PeerClient {
         &self.0.peers
     }
@@ -175,7 +177,8 @@ async fn run(shared: Arc<Shared>, to: BrokerId, mut asked: mpsc::Receiver<Asked>
                 // Fail all queued requests, because they were waiting for the same connection.
                 let mut refused = Some(first);
                 while let Some(one) = refused {
-                    // The caller may have given up.
+                    // Sending fails if the caller has stopped waiting for the response, which is
+                    // harmless.
                     let _ = one.reply.send(Err(error));
                     refused = asked.try_recv().ok();
                 }
@@ -279,7 +282,8 @@ struct Owed {
 }
 
 impl Owed {
-    /// Writes requests as signed groups.
+    /// Encodes the requests in `arrived` into `out`. The requests are packed into groups, and each
+    /// group is signed as a whole.
     fn send(&mut self, arrived: &mut Vec<Asked>, groups: &mut Groups, out: &mut BytesMut) {
         let mut start = Groups::begin(out);
         for Asked { kind, parts, reply } in arrived.drain(..) {
@@ -289,7 +293,8 @@ impl Owed {
                 continue;
             }
             if kind as u8 > self.newest_kind {
-                // The caller may have given up.
+                // Sending fails if the caller has stopped waiting for the response, which is
+                // harmless.
                 let _ = reply.send(Err(LinkError::Older));
                 continue;
             }
@@ -319,7 +324,8 @@ impl Owed {
     fn answer(&mut self, input: &mut BytesMut) -> Option<()> {
         while let Some(Frame { number, body, .. }) = take(input).ok()? {
             if let Some(reply) = self.replies.remove(&number) {
-                // The caller may have given up.
+                // Sending fails if the caller has stopped waiting for the response, which is
+                // harmless.
                 let _ = reply.send(Ok(body));
             }
         }
@@ -366,8 +372,8 @@ async fn converse(
                 if count == 0 {
                     return;
                 }
-                // Yield so that more requests can join this write. Do not yield for replication,
-                // which has only one request in flight at a time.
+                // Yield so that more requests can be queued and sent in the same write. Yielding
+                // would not help replication, which has only one request in flight at a time.
                 if arrived[0].kind != Kind::Replicate {
                     tokio::task::yield_now().await;
                 }
@@ -375,7 +381,9 @@ async fn converse(
             written = write(&mut writer, &mut out), if unsent || !out.is_empty() => {
                 let Ok(held) = written else { return };
                 unsent = held;
-                // A long write over a slow network does not count as silence.
+                // If a write made progress but is not finished, the peer is still receiving data.
+                // Reset the timeout, so that a slow network is not mistaken for an unresponsive
+                // peer.
                 silent = if out.is_empty() { silent } else { 0 };
             }
             read = reader.read_buf(&mut input) => {

@@ -13,11 +13,12 @@ use std::sync::{Arc, Mutex};
 pub(crate) struct Piece {
     /// The sender.
     from: BrokerId,
-    /// A number that distinguishes the bodies of one sender.
+    /// The number of the message that this piece belongs to. It distinguishes different messages
+    /// from the same sender.
     body: u64,
-    /// The index of this piece in its body, from 0.
+    /// The zero-based index of this piece within the message.
     index: usize,
-    /// The number of pieces in the body.
+    /// The total number of pieces in the message.
     count: usize,
 }
 
@@ -37,11 +38,12 @@ pub(crate) fn cut(
     })
 }
 
-/// The incomplete bodies, at most one per sender.
+/// The message bodies for which only some pieces have arrived. At most one such body is kept per
+/// sender.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pieces(Arc<Mutex<BTreeMap<BrokerId, Incomplete>>>);
 
-/// A body's number, and its pieces so far.
+/// The number that identifies a message body, and the pieces of that body that have arrived so far.
 type Incomplete = (u64, Vec<Bytes>);
 
 /// A piece arrived out of order. The sender must start again.

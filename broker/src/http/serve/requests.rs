@@ -58,8 +58,8 @@ impl Requests {
         }
     }
 
-    /// Records one response. `route` is the path template, so that names in paths create no new
-    /// series.
+    /// Records one response. `route` is the path template, such as `/topics/{topic}/publish`. Using
+    /// the actual path would create a new time series for every topic or group name.
     pub(crate) fn note(
         &self,
         method: &Method,

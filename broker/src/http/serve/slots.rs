@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 /// The retry delay for a client that finds no free slot, in milliseconds.
 const COME_BACK_MS: u64 = 5_000;
-/// How long a client may stop reading its stream before its slot can be given to another client. An
-/// active stream never reaches this limit, because it sends keep-alives far more often.
+/// How long a client may stop reading its stream before the stream's slot can be given to another
+/// client. A stream that is being read never reaches this limit, because the broker sends
+/// keep-alives on it at a much shorter interval.
 const STALLED: Duration = Duration::from_millis(STALLED_MS_MAX as u64);
 
 /// The slots for one kind of stream. Clones share them.

@@ -1,4 +1,5 @@
-//! Server-sent event responses, and errors in a form that browsers retry.
+//! Builds server-sent event responses. Also converts transient errors into a form that makes
+//! browsers reconnect.
 
 use crate::http::serve::call::header_text;
 use crate::service::error::{ServiceError, ServiceResult};

@@ -1,8 +1,8 @@
-//! The routes by which the console signs in and out. They read no bodies, because their callers are
-//! not authenticated.
+//! The routes that the console uses to log in and out. They do not read request bodies, because
+//! their callers are not authenticated.
 //!
-//! They are at the root, like `/session`: a browser scopes a cookie to the directory of the URL
-//! that set it.
+//! The routes are mounted at the root path, like `/session`, because a browser scopes a cookie to
+//! the directory of the URL that set the cookie.
 
 use crate::http::access::cookie;
 use crate::http::access::session::{COOKIE, session_cookie, set_cookie};
@@ -50,9 +50,9 @@ async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> Servic
     Ok(([(SET_COOKIE, cookie)], Json(json!({ "url": url }))).into_response())
 }
 
-/// Completes a login. The console page calls this route after the provider has redirected to the
-/// page. The provider cannot redirect here directly, because that request would arrive without the
-/// `SameSite=Strict` cookies.
+/// Completes a login. The identity provider redirects the browser to the console page, and the page
+/// then calls this route. The provider cannot redirect to this route directly, because the browser
+/// would not send the `SameSite=Strict` cookies with a request that comes from another site.
 async fn finish(
     State(app): State<App>,
     route: MatchedPath,

@@ -1,4 +1,4 @@
-//! The response to a take, as JSON.
+//! Encodes the response to `POST /take` as JSON.
 
 use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::queue::{Delivery, Job};

@@ -84,8 +84,8 @@ fn reassign<'a>(
     let reassigned = async move {
         let replicas = match replicas {
             Some(replicas) => broker_ids(&replicas)?,
-            // Cancel by reassigning this partition. `TopicChange::CancelMoves` would also cancel
-            // the moves of the topic's other partitions.
+            // Cancel the move by reassigning only this partition. `TopicChange::CancelMoves` is not
+            // suitable, because it would also cancel the moves of the topic's other partitions.
             None if is_moving(entry) => replicas_after_cancel(&topic.entry.config, entry),
             None => {
                 return Err((

@@ -1,8 +1,10 @@
-//! The classic group protocol.
+//! Kafka's classic group protocol.
 //!
-//! With Kafka's standard assignors, the coordinator assigns the partitions, so that HTTP consumers
-//! can share the group. No member is made the group leader, and only members whose assignment
-//! changes rejoin. With any other assignor, a member assigns the partitions, as in Kafka.
+//! If the members use Kafka's standard assignors, the coordinator assigns the partitions itself, so
+//! that HTTP consumers can join the same group. In that case no member becomes the group leader,
+//! and a member rejoins only if its assignment changes.
+//!
+//! If the members use any other assignor, one of the members assigns the partitions, as in Kafka.
 
 use super::super::{Begun, Conversation, deferred, now};
 use super::{member, member_code, outcome};
@@ -144,8 +146,9 @@ impl Conversation {
         Ok(deferred(async move {
             let code = match outcome(service.heartbeat(&cx, &member).await) {
                 // librdkafka ignores an authorization error in a heartbeat response, and keeps
-                // reading until its session ends. Return `UnknownMemberId` instead, which makes it
-                // release its partitions. It is then rejected when it tries to rejoin.
+                // reading until its session ends. Return `UnknownMemberId` instead, which makes the
+                // client release its partitions. The client then gets the authorization error when
+                // it tries to rejoin.
                 Code::GroupAuthorizationFailed
                     if state.has_been_member.swap(false, Ordering::Relaxed) =>
                 {
@@ -201,9 +204,10 @@ impl Conversation {
     }
 }
 
-/// Joins a group in one of two modes: either the coordinator or a member assigns the partitions.
-/// The joining member's assignor selects the mode. If the group already has members, it keeps its
-/// mode, provided that the new member supports it.
+/// Joins a group. A group has one of two modes: the partitions are assigned either by the
+/// coordinator or by a member. The assignor of the joining member selects the mode. However, a
+/// group that already has members keeps its current mode, provided that the joining member supports
+/// that mode.
 async fn join_either(
     service: &Service,
     cx: &Context,

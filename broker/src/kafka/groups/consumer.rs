@@ -111,7 +111,8 @@ impl Conversation {
 fn refusal(refused: &Refused) -> (Code, String) {
     let code = match refused {
         Refused::Member(MemberError::Coordinator(GroupError::Fenced)) => Code::FencedMemberEpoch,
-        // Kafka returns this code for a group of another type.
+        // Apache Kafka also returns `GroupIdNotFound` if the group exists but is of a different
+        // type.
         Refused::Member(MemberError::Coordinator(
             GroupError::ClientAssigned | GroupError::Works | GroupError::Paused,
         )) => Code::GroupIdNotFound,

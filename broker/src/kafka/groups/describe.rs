@@ -12,8 +12,9 @@ use pubsub_core::kafka::{Api, Code};
 use pubsub_core::wire::error::ProblemCode;
 
 impl Conversation {
-    /// Lists groups. Clients query every broker and merge the lists. On the outside port they know
-    /// only one broker, so it lists all groups.
+    /// Lists groups. Clients normally query every broker and merge the lists. Clients of the
+    /// outside port see only one broker, so on that port the response lists all groups of the
+    /// cluster.
     pub(super) fn list_groups(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let filter = Filter::read(request, v)?;
         let all = self.kafka.outside.is_some();

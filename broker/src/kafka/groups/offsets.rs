@@ -96,8 +96,9 @@ pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> P
 /// Returns a group's committed offsets. With `stable`, a partition gets a retryable error if an
 /// incomplete transaction has a pending offset for it.
 async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool) -> Positions {
-    // Repeat a group-level error for every partition. Version 1 has no error code for the group,
-    // and clients would take an omitted partition to mean "no offset".
+    // Repeat a group-level error for every partition. Version 1 of the response has no error code
+    // for the group as a whole, and clients would interpret an omitted partition as having no
+    // committed offset.
     let refused = |code| {
         let failed = |indices: &[i32]| indices.iter().map(|index| (*index, Err(code))).collect();
         let topics = asked

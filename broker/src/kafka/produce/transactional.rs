@@ -13,13 +13,16 @@ use pubsub_core::record::Producer;
 use pubsub_core::record::transaction::TransactionNumber;
 use std::collections::HashMap;
 
-/// For each partition, the batch that could not be verified and that the client will resend. Later
-/// batches in flight must not overtake it. An entry applies only in its leader epoch, because after
-/// a leader change the client may have resent the batch to another broker.
+/// For each partition, a batch that was rejected because its transaction could not be verified. The
+/// client will resend that batch, and later batches that are already in flight must not be appended
+/// before it.
+///
+/// An entry is valid only in the leader epoch that is stored with it. After a leader change, the
+/// client may have resent the batch to another broker.
 pub(super) type Unverified = HashMap<TopicPartition, (LeaderEpoch, Producer)>;
 
-/// The partitions that a request's transactional batches may be appended to, or the reason why none
-/// is accepted.
+/// The result of verifying the transactional batches of a request: the partitions to which they may
+/// be appended, or the error that rejects all of the batches.
 pub(super) type Verdict = Result<Verified, Produced>;
 
 /// Returns the transaction number, if any, that must be sent to the leader with a transactional
@@ -37,8 +40,9 @@ pub(super) fn number_for(
 }
 
 impl Conversation {
-    /// Verifies all partitions with one request to the coordinator. The connection's next request
-    /// waits meanwhile, which keeps batches in order.
+    /// Verifies that the partitions of all transactional batches belong to the producer's
+    /// transaction, using a single request to the coordinator. The connection's next request waits
+    /// until this is done, which keeps batches in order.
     pub(super) async fn verify(&mut self, produce: &Produce<'_>, version: i16) -> Verdict {
         let batches = produce.topics.iter().flat_map(|(_, partitions)| partitions);
         let producers: Vec<_> = batches
@@ -90,7 +94,8 @@ impl Conversation {
             refused(code, why)
         });
 
-        // After these errors the client resends the batches, which later ones must not overtake.
+        // After these errors the client resends the rejected batches. Remember those batches, so
+        // that later batches are not appended before them.
         let will_be_resent = verdict.as_ref().is_err_and(|refusal| {
             matches!(
                 refusal.code,
@@ -107,8 +112,8 @@ impl Conversation {
         verdict
     }
 
-    /// Returns the transactional batches that the caller may publish, except those that follow an
-    /// [`Unverified`] one.
+    /// Returns the transactional batches that the caller may publish. Omits a batch if an earlier
+    /// batch of the same producer is [`Unverified`] and must be resent first.
     fn batches_in_order(
         &self,
         produce: &Produce<'_>,

@@ -15,8 +15,8 @@ use pubsub_core::wire::error::ProblemCode;
 
 /// The maximum number of transactional ids of one request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
-/// The maximum number of markers in one request. Each marker queries every coordinator, and Kafka's
-/// tools send only one.
+/// The maximum number of transaction markers in one request. Processing a marker requires a query
+/// to every coordinator, and Kafka's tools send only one marker per request.
 const MARKERS_MAX: usize = 32;
 
 impl Conversation {
@@ -28,8 +28,8 @@ impl Conversation {
     ) -> Begun {
         let asked = ListTransactions::read(request, v)?;
         let (service, cx) = self.caller();
-        // Clients query every broker that they know. On the outside port that is only one, so it
-        // lists all transactions.
+        // Clients normally query every broker and merge the results. Clients of the outside port
+        // see only one broker, so on that port the response lists all transactions of the cluster.
         let all = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let listed = async {

@@ -1,11 +1,12 @@
-//! The format of requests on a link: groups of frames, each group with a signature, as
-//! `length u32 · 64 hexadecimal digits · frames`. The key is derived from the cluster secret and
-//! the receiver's challenge, and groups are numbered, so that a third party cannot insert, replay
-//! or omit anything.
+//! The format of requests on a link between brokers. Requests are sent as groups of frames, and
+//! each group has a signature: `length u32 · 64 hexadecimal digits · frames`. The signing key is
+//! derived from the cluster secret and the receiver's challenge. Groups are numbered, so a third
+//! party cannot insert, replay or omit a group.
 //!
-//! Inside TLS only the first group is signed. TLS has authenticated the receiver, the signature
-//! authenticates the sender, and TLS protects the rest. The key of that signature also depends on
-//! the TLS session, so that it cannot be relayed into another session.
+//! On a TLS connection, only the first group is signed. TLS authenticates the receiver, and the
+//! signature authenticates the sender. TLS then protects all later groups. The key of that one
+//! signature also depends on the TLS session, so the signature cannot be relayed into another
+//! session.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BytesMut};
@@ -15,11 +16,12 @@ use pubsub_core::limits::LINK_BODY_BYTES_MAX;
 const LENGTH_BYTES: usize = 4;
 const SIGNATURE_BYTES: usize = 64;
 const HEAD_BYTES: usize = LENGTH_BYTES + SIGNATURE_BYTES;
-/// A group ends with the first frame that makes it exceed this size.
+/// The target size of a signed group of frames, in bytes. Frames are added to a group until its
+/// size exceeds this value.
 pub(super) const GROUP_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MAX: usize = GROUP_BYTES + LINK_BODY_BYTES_MAX + HEAD_BYTES;
-/// The method name used in link signatures. It differs from every HTTP method, so no HTTP request
-/// is signed with it.
+/// The method name that is included in link signatures. It differs from every HTTP method, so a
+/// link signature can never be confused with the signature of an HTTP request.
 const METHOD: &str = "LINK";
 const METHOD_IN_TLS: &str = "LINK-TLS";
 
@@ -46,9 +48,9 @@ pub(crate) fn session_of<Side>(connection: &rustls::ConnectionCommon<Side>) -> O
 }
 
 impl Groups {
-    /// Derives the keys from the challenge. Without a secret, nothing is signed. With a TLS
-    /// `session`, a sender signs only its first group, and a receiver then accepts the later groups
-    /// unsigned.
+    /// Derives the signing keys from the cluster secret and the receiver's challenge. If `secret`
+    /// is `None`, nothing is signed. If a TLS `session` is given, the sender signs only its first
+    /// group of frames, and the receiver accepts later groups without a signature.
     pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str, session: Option<&str>) -> Self {
         let once = secret.zip(session).map(|(secret, session)| {
             secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}"))
@@ -222,8 +224,8 @@ mod tests {
             &b"two"[..]
         );
 
-        // A sender may sign every group even inside TLS. The receiver must then keep requiring a
-        // signature on every group.
+        // On a TLS connection, a sender may choose to sign every group instead of only the first.
+        // In that case the receiver must keep requiring a signature on every group.
         let mut sender = groups(&ours, None);
         let mut receiver = groups(&ours, Some("session"));
         assert!(
