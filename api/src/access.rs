@@ -17,14 +17,17 @@ pub const GRANT_ENTRIES_MAX: usize = 200;
 /// The maximum number of grants.
 pub const GRANTS_MAX: usize = 2_000;
 
-/// The maximum length of a token, in bytes. Service account tokens have about 1,300.
+/// The maximum length of a token, in bytes. For comparison, a Kubernetes service account token is
+/// about 1,300 bytes long.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of bytes of a name that an error message quotes. No valid name is longer.
+/// The maximum length, in bytes, of a name that is quoted in an error message. Valid names are
+/// never longer, so only invalid names are truncated.
 const QUOTED_BYTES_MAX: usize = 255;
 
 /// Grants by name.
 pub type Grants = BTreeMap<String, Grant>;
-/// Grants by name, as `GrantSpec`s, which can express every grant.
+/// Grants by name. Unlike `Grants`, this map holds `GrantSpec` values, which also support OIDC
+/// users, user groups and the `monitor` permission.
 pub type GrantSpecs = BTreeMap<String, GrantSpec>;
 
 /// A permission on records, topics or groups. [`Permission`] has all permissions.
@@ -117,8 +120,8 @@ pub struct Grant {
 }
 
 /// Gives service accounts, tokens or OIDC users permissions on topics and groups.
-// The fields that this type shares with `Grant` must stay in the same order as there, because
-// images are hashed as JSON.
+// The fields that this type shares with `Grant` must stay in the same order as in `Grant`. Brokers
+// hash the JSON form of the cluster metadata, so a different field order would change the hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Grant))]
@@ -199,7 +202,8 @@ impl fmt::Display for Subject {
     }
 }
 
-/// An authenticated caller. A [`Subject`] and its identity have the same JSON form.
+/// An authenticated caller. This type extends [`Subject`] with OIDC users. The variants that the
+/// two types share serialize to the same JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -247,8 +251,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// A user of an OIDC issuer. Its name and its groups start with the issuer's configured name and a
-/// colon.
+/// A user who was authenticated by an OIDC issuer. The user name and each group name start with the
+/// issuer's configured name and a colon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct User {
@@ -260,7 +264,8 @@ pub struct User {
 }
 
 impl User {
-    /// Returns the same user with other groups, whose names already include the issuer.
+    /// Returns a copy of this user with its groups replaced by `groups`. Each name in `groups` must
+    /// already have the issuer prefix.
     #[must_use]
     pub fn with_groups(&self, groups: Vec<String>) -> Self {
         Self {
@@ -302,7 +307,8 @@ pub enum What<'a> {
     Topic(&'a str),
     /// A group, by name.
     Group(&'a str),
-    /// A transactional id. A grant's `groups` patterns apply to it.
+    /// A Kafka transactional id. Grants have no separate list for these ids, so the id is matched
+    /// against the `groups` patterns of a grant.
     Transaction(&'a str),
     /// Every topic.
     AllTopics,
@@ -338,8 +344,9 @@ pub fn fits(pattern: &str, name: &str) -> bool {
         .map_or(pattern == name, |beginning| name.starts_with(beginning))
 }
 
-/// Returns the source topic of a dead-letter topic, or else the name itself. Dead letters belong to
-/// the source topic's owner.
+/// Returns the source topic of a dead-letter topic by removing the dead-letter suffix from `name`.
+/// Any other name is returned unchanged. A dead-letter topic has the same owner as its source
+/// topic.
 pub fn source_topic(name: &str) -> &str {
     name.trim_end_matches(DEAD_LETTERS)
 }
@@ -414,7 +421,8 @@ pub fn subjects_fault(
                 .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
     if tokens.iter().any(|token| !hexadecimal(&token.sha256)) {
-        // Do not quote the value, because it may be the token itself.
+        // Do not include the invalid value in the error message. The user may have entered the
+        // secret token instead of its hash.
         let fault = "identify a token by its sha256, 64 lower-case hexadecimal digits: `pubsub token new` prints it";
         return Some(fault.to_owned());
     }

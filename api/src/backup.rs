@@ -1,5 +1,5 @@
-//! The messages that a backup exports from brokers and a restore imports, and the rules that
-//! validate them.
+//! The data that a backup exports from the brokers and that a restore imports, and the rules that
+//! validate this data.
 
 mod marks;
 
@@ -20,21 +20,24 @@ use sha2::{Digest, Sha256};
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
 /// Response header of an export: the offset at which the next page starts.
 pub const NEXT_OFFSET_HEADER: &str = "x-pubsub-next-offset";
-/// The exclusive upper bound of offsets, because the store encodes them in 40 bits.
+/// All offsets must be less than this value, because the storage layer encodes an offset in 40
+/// bits.
 pub const OFFSET_END: Offset = (1 << 40) - 1;
 /// The maximum number of batches in one import. Each batch is a row in a single transaction.
 pub const IMPORT_BATCHES_MAX: usize = 5_000;
-/// The maximum number of acknowledged job ranges in one partition, because they are logged as one
-/// record.
+/// The maximum number of ranges of acknowledged jobs that a work queue can have in one partition.
+/// The number is limited because all ranges are written to the log as a single record.
 pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
-/// The number of low bits of a cursor that hold a position within a partition. The remaining high
-/// bits hold the partition number in the internal topic.
+/// The number of low bits of a pagination cursor that hold the position within a partition. The
+/// remaining high bits hold the number of the partition in the internal topic that is being
+/// exported.
 const POSITION_BITS: u32 = 48;
-/// The highest cursor. The internal topics for groups and for delayed records each have eight
-/// partitions.
+/// The highest valid pagination cursor. A cursor includes the number of a partition of an internal
+/// topic. Both exported internal topics, for groups and for delayed records, have eight partitions.
 pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
 
-/// Returns the partition of the internal topic that a cursor points into, and the position there.
+/// Splits a pagination cursor into the partition number of the internal topic and the position
+/// within that partition.
 pub fn split_cursor(cursor: u64) -> (u32, u64) {
     (
         u32::try_from(cursor >> POSITION_BITS).expect("16 bits"),
@@ -83,8 +86,8 @@ pub enum ImportError {
     Invalid(&'static str),
 }
 
-/// Returns the batches that extend a log from `from` to `end`: the batches in the body, plus gap
-/// batches for offsets without a record.
+/// Decodes the batches of an import, which extend a log from offset `from` to offset `end`. Offsets
+/// in that range that `body` does not cover are filled with gap batches, which contain no records.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -121,7 +124,8 @@ pub fn batches_to_import(
     Ok(batches)
 }
 
-/// Decodes the batch at `index` of an import, and removes its producer.
+/// Decodes one batch of an import, and clears the batch's producer id, epoch and sequence. `index`
+/// is the position of the batch in the request, for use in errors.
 ///
 /// # Errors
 /// Fails if the batch is corrupt, or is not of a kind that brokers store.
@@ -304,8 +308,9 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns this entry's position in the listing. The position is a hash, so cursors stay valid
-    /// while readers are added and removed, and reveal no names.
+    /// Returns the position of this entry in the paginated listing. The position is a hash of the
+    /// entry's names. A cursor therefore stays valid when groups and consumers are added or
+    /// removed, and it does not reveal any name.
     fn position(&self) -> u64 {
         let mut key =
             serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
@@ -333,7 +338,8 @@ pub struct ProgressPage {
 }
 
 impl ProgressPage {
-    /// Returns the page at the cursor `from`. `all` is all progress in the cursor's partition.
+    /// Returns the page that starts at the cursor `from`. `all` must contain every progress entry
+    /// of the internal partition that the cursor points into.
     pub fn of(all: Vec<Progress>, from: u64) -> Self {
         let (partition, from) = split_cursor(from);
         let mut left: Vec<_> = all.into_iter().map(|one| (one.position(), one)).collect();
@@ -385,8 +391,8 @@ pub struct DelayedBatch {
 }
 
 impl DelayedBatch {
-    /// Describes the encoded `batch`, whose partition was not chosen by key and which cannot be
-    /// cancelled.
+    /// Creates an entry for the encoded `batch`. The entry has no publish id, so it cannot be
+    /// cancelled. It is also not marked as partitioned by record key.
     pub fn new(id: u64, topic: String, partition: u32, due_ms: i64, batch: &[u8]) -> Self {
         Self {
             id,

@@ -28,7 +28,8 @@ impl KeyHash {
         Self(words(named.chain_update([0]).chain_update(key)))
     }
 
-    /// Returns the number that selects the partition of records without a record key.
+    /// Returns a number, derived from this hash, that selects the partition for those records of
+    /// the request that have no record key.
     pub fn turn(self) -> u32 {
         u32::try_from(self.0[1] >> 32).expect("32 bits")
     }
@@ -51,7 +52,8 @@ pub struct Layout {
 impl Layout {
     /// Returns the layout of a topic.
     pub fn new(partitioner: Partitioner, partitions: u32) -> Self {
-        // With one partition, all partitioners agree.
+        // With a single partition, every partitioner gives the same result, so the default
+        // partitioner is stored.
         let partitioner = if partitions > 1 {
             partitioner
         } else {
@@ -79,7 +81,7 @@ impl Layout {
 pub struct KeyUse {
     /// See [`fingerprint::Fingerprint`].
     pub fingerprint: u64,
-    /// How the request was divided.
+    /// How the request's records were divided among partitions.
     pub layout: Layout,
 }
 
@@ -98,9 +100,11 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Returns an id that is the same for every retry of the request. Other tenants may see this
-    /// id, so the hash also includes the id of an internal topic. They do not know that topic id,
-    /// so they cannot use the request id to verify a guess of the key.
+    /// Returns a request id that is the same for every retry of the request.
+    ///
+    /// Other tenants may see the request id, and must not be able to use it to verify a guess of
+    /// the idempotency key. The hash therefore includes `internal`, the id of an internal topic,
+    /// which tenants do not know.
     pub fn request_id(&self, internal: TopicId) -> Uuid {
         let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
         let [high, low] = words(
@@ -111,8 +115,9 @@ impl Claim {
         Uuid::from_u64_pair(high, low)
     }
 
-    /// Returns the receipts that ask a leader to append a piece only once. `piece` is the index of
-    /// the piece's first record in the request.
+    /// Returns the receipts to send to a partition leader together with a piece, which is the part
+    /// of the request that goes to that partition. The leader uses the receipts to append the piece
+    /// only once. `piece` is the index of the piece's first record in the request.
     pub fn receipts(&self, piece: u32) -> Arc<[Receipts]> {
         let list = [Receipt {
             key: self.key,
@@ -132,10 +137,11 @@ impl Claim {
     }
 }
 
-/// Proof that one piece of a request was appended.
+/// Records that a piece of a publish request was appended, so that a retry can be recognized. A
+/// piece is a part of the request that is appended to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The request's key.
+    /// The hash of the request's idempotency key.
     pub key: KeyHash,
     /// The request's fingerprint and layout.
     pub used: KeyUse,
@@ -145,7 +151,8 @@ pub struct Receipt {
     pub delta: u32,
 }
 
-/// The receipts of one batch that have the same topic and window.
+/// The deduplication receipts of one batch that have the same topic and the same deduplication
+/// window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipts {
     /// See [`Claim::topic`].
@@ -163,8 +170,8 @@ pub struct Receipts {
 /// Receipts on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredReceipts {
-    /// An id that is unique across all replicas on a broker. Ids increase, so that a commit writes
-    /// to the end of one table.
+    /// An id that is unique across all replicas on a broker. Ids increase, so that a database
+    /// commit only adds rows at the end of one table.
     pub id: u64,
     pub receipts: Receipts,
 }

@@ -1,6 +1,6 @@
-//! Everything that released programs can name, but that servers no longer use. It is frozen: new
-//! fields, codes and messages are not added here. [`crate::wire`] re-exports each item under its
-//! released path.
+//! Deprecated items that were public in earlier releases and that the servers no longer use. They
+//! remain so that existing programs still compile. Do not add new fields, codes or messages here.
+//! [`crate::wire`] re-exports each item under the path at which it was released.
 
 #![allow(deprecated)]
 

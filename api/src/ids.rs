@@ -54,7 +54,7 @@ number!(
     BrokerEpoch(u64)
 );
 
-/// One start of a broker process on a volume.
+/// Identifies one start of a broker process on a given data volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
     /// The number of starts on that volume, including this one.
@@ -71,8 +71,9 @@ impl Start {
     }
 }
 
-/// A broker on a specific volume. This is the identity that votes and receives promises. A broker
-/// with a replaced volume is a different voter.
+/// The identity of a voter in controller elections: a broker together with its data volume. Votes
+/// and election promises apply to this pair, so a broker whose volume was replaced counts as a
+/// different voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter {
     /// The broker's id.
@@ -109,7 +110,8 @@ pub type Offset = u64;
 pub struct At {
     /// Epoch of the controller that proposed the image.
     pub epoch: ControllerEpoch,
-    /// The number of image changes. The genesis image has version 1, and 0 means no image.
+    /// The version of the cluster metadata, which increases with each change. A cluster's first
+    /// image has version 1, and 0 means that there is no image.
     pub version: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The bodies with which a broker is asked whether the cluster can safely continue without it.
+//! The request and response bodies for asking a broker whether it can be stopped without harming
+//! the cluster.
 
 use serde::{Deserialize, Serialize};
 

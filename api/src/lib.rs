@@ -1,8 +1,9 @@
 //! The public contract of Pubsub: identifiers, limits, the batch format, HTTP bodies and errors.
 //!
 //! Clients and servers share these types, and released programs depend on them. The client crate
-//! re-exports [`ids`] and [`wire`]. Nothing here performs IO or knows the state machines of brokers,
-//! so those can change without breaking a program.
+//! re-exports [`ids`] and [`wire`]. This crate performs no IO and does not depend on the brokers'
+//! state machines. The state machines can therefore change without breaking programs that use this
+//! crate.
 
 pub mod access;
 pub mod backup;

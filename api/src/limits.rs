@@ -1,19 +1,21 @@
 //! Every limit of the system, with its unit and its reason.
 
-/// Maximum length of a topic name, in bytes. The name fits in a file name with a suffix, as in
-/// other brokers.
+/// Maximum length of a topic name, in bytes. As in other message brokers, the limit is low enough
+/// for the name plus a suffix to be a valid file name.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 /// Maximum length of a group id or consumer id, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
-/// Maximum length of an instance id, in bytes. It distinguishes consumers that share a consumer id.
+/// Maximum length of an instance id, in bytes. Instance ids distinguish consumers that share a
+/// consumer id.
 pub const INSTANCE_BYTES_MAX: usize = 64;
 /// Maximum size of a record (key, headers and value together) in a topic that sets no limit, in
 /// bytes.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Maximum value of `max_record_bytes`.
+/// The highest value that a topic's `max_record_bytes` setting can have.
 pub const LARGE_RECORD_BYTES_MAX: usize = 10 << 20;
-/// Maximum size of a record's key and headers together, in bytes. They have their own limit because
-/// readers parse them, and because JSON escapes can make a key six times as long.
+/// Maximum combined size of a record's key and headers, in bytes. This limit is separate from the
+/// limit on the whole record for two reasons: readers parse the key and headers, and JSON escaping
+/// can make a key six times as long.
 pub const KEY_AND_HEADERS_BYTES_MAX: usize = RECORD_BYTES_MAX;
 /// Maximum value of `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's
 /// offset and length.
@@ -24,19 +26,20 @@ pub const KAFKA_SETTING_BYTES_MAX: usize = 32_000;
 /// Maximum size of an ordinary record batch, in bytes. A replication request can always hold at
 /// least one such batch.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of a batch in a topic that allows large records, in bytes. Such a batch can hold
-/// the largest record with its JSON escapes, and still fits in a request.
+/// Maximum size of a batch in a topic that allows large records, in bytes. The limit is high enough
+/// for the largest allowed record after JSON escaping, and low enough for the batch to fit in a
+/// request body.
 pub const LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Maximum number of records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
 /// Maximum size of a request body on the client port, in bytes. It allows for one batch and its
 /// JSON overhead.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
-/// Maximum size of a request body that the discovery service reads, in bytes. This is generous for
-/// one endpoint.
+/// Maximum size of a request body that the discovery service reads, in bytes. A body describes a
+/// single broker endpoint, which needs far less.
 pub const DISCOVERY_BODY_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of brokers that the discovery service tracks. Each costs one connection and one
-/// short string.
+/// Maximum number of brokers that the discovery service tracks. The service keeps one connection
+/// and one short string for each broker.
 pub const DISCOVERY_BROKERS_MAX: usize = 256;
 /// Maximum length of a URL or host name that the discovery service accepts, in bytes.
 pub const DISCOVERY_ADDRESS_BYTES_MAX: usize = 2_048;
@@ -53,13 +56,14 @@ pub const fn min_isr_default(replication_factor: u32) -> u32 {
 
 /// Maximum number of topics that one request creates.
 pub const TOPICS_BATCH_MAX: usize = 1_000;
-/// Maximum number of partitions that one request creates across all its topics. The change is sent
-/// to every broker in one message.
+/// Maximum number of partitions that one request creates across all its topics. The number is
+/// limited because the resulting metadata change is sent to every broker in a single message.
 pub const BATCH_PARTITIONS_MAX: u64 = 10_000;
-/// Maximum size of a topic's owner, in bytes of JSON. The owner is stored in every image.
+/// Maximum size of a topic's `owner` value as JSON, in bytes. The size is limited because the value
+/// is stored in every version of the cluster metadata.
 pub const OWNER_BYTES_MAX: usize = 4_096;
-/// Maximum JSON nesting depth of a topic's owner. The image adds further nesting, and JSON parsers
-/// limit the depth.
+/// Maximum JSON nesting depth of a topic's `owner` value. The value is nested further when it is
+/// stored in the cluster metadata, and the total must stay within the depth limit of JSON parsers.
 pub const OWNER_DEPTH_MAX: usize = 16;
 /// Maximum number of records in one poll response.
 pub const POLL_RECORDS_MAX: u32 = 1_000;
@@ -74,9 +78,9 @@ pub const POLL_BYTES_MAX: usize = 4 << 20;
 /// Maximum total size of the large request bodies that one broker holds at a time, in bytes. Above
 /// it, clients wait or get 503. Parsing needs several times as much memory.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of a request body that counts as small, in bytes. Small requests have their own
-/// share of the memory budget, so that consumers can still commit when uploads, or publishes that
-/// wait for a leader, use up the other shares.
+/// Maximum size of a request body that counts as small, in bytes. A part of the memory budget is
+/// reserved for small requests. Consumers can therefore still commit offsets when the rest of the
+/// budget is used up by uploads or by publishes that are waiting for a leader.
 pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of records in one JSON document. A parsed record takes more memory than its text.
 pub const JSON_RECORDS_MAX: usize = 100_000;
@@ -86,15 +90,17 @@ pub const STALLED_MS_MAX: u32 = 300_000;
 /// Maximum size of the records that wait to be appended on one broker, in bytes. Above it,
 /// publishers get 503 and must retry.
 pub const INFLIGHT_BYTES_MAX: usize = 64 << 20;
-/// Once this many bytes are gathered for one partition, the broker stops waiting for further
-/// publishers. Larger batches gain nothing.
+/// A leader can delay an append in order to combine the records of several publishers into one
+/// batch. It stops waiting once it has collected this many bytes for one partition, because larger
+/// batches bring no further benefit.
 pub const GATHER_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of idempotent producers that a replica tracks in one partition. The least
-/// recently active ones are evicted first. About 1 MiB when full.
+/// recently active producers are evicted first. At this limit, the producer state uses about 1 MiB
+/// of memory.
 pub const PRODUCERS_MAX: usize = 4_096;
-/// Maximum number of idempotent producers across all replicas of a broker, where a producer counts
-/// once for each partition. About 60 MiB when full, and twice that if every producer has written
-/// several batches.
+/// Maximum number of idempotent producers across all replicas of a broker. A producer counts once
+/// for each partition that it writes to. At this limit, the producer state uses about 60 MiB of
+/// memory, or twice as much if every producer has written several batches.
 pub const BROKER_PRODUCERS_MAX: usize = 250_000;
 /// Number of committed batches that are remembered for each producer, so that a retried batch gets
 /// its original offset in the response.
@@ -108,24 +114,25 @@ pub const DEDUP_WINDOW_MS_MAX: u64 = 7 * 24 * 3_600_000;
 /// Memory limit for the idempotency keys of all replicas of a broker, in bytes. Above it, the topic
 /// that uses the most memory loses its oldest keys.
 pub const DEDUP_BYTES_MAX: usize = 64 << 20;
-/// Maximum length of a `traceparent` or `tracestate` that is copied into records, in bytes. W3C
-/// Trace Context asks for at least this much.
+/// Maximum length of a `traceparent` or `tracestate` header that is copied into records, in bytes.
+/// The W3C Trace Context standard asks implementations to propagate at least this many bytes.
 pub const TRACE_HEADER_BYTES_MAX: usize = 512;
 /// Maximum size of a request body between brokers, in bytes. Larger control messages are split into
 /// pieces.
 pub const MESSAGES_BYTES_MAX: usize = 32 << 20;
-/// Size of one piece of a split control message, in bytes. A piece arrives well within a request's
-/// timeout.
+/// Size of each piece when a large control message between brokers is split, in bytes. A piece is
+/// small enough to be transferred well within the request timeout.
 pub const PIECE_BYTES: usize = 4 << 20;
-/// Maximum number of pieces of one body. It allows for metadata that was created before
-/// [`METADATA_BYTES_MAX`] was introduced, and that exceeds that limit.
+/// Maximum number of pieces into which a control message between brokers can be split. The total is
+/// larger than [`METADATA_BYTES_MAX`], because a cluster that was created before that limit existed
+/// may have more metadata.
 pub const PIECES_MAX: usize = 64;
 /// Maximum number of requests that wait in a task's inbox.
 pub const INBOX_MAX: usize = 4_096;
 /// Size limit of one replication request between two brokers, in bytes.
 pub const REPLICATE_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of the recent batches that each partition keeps in memory for followers and tail
-/// readers, in bytes.
+/// Maximum size of the recent batches that each partition keeps in memory, in bytes. These batches
+/// serve followers and consumers that read near the end of the log.
 pub const TAIL_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the recent batches in memory across all partitions of a broker, in bytes. Above
 /// it, followers are served from disk.
@@ -133,31 +140,34 @@ pub const TAILS_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of writes that are queued for the store's writer. When the queue is full, callers
 /// wait.
 pub const STORE_QUEUE_MAX: usize = 1_024;
-/// Once a transaction of the store has this many bytes, no more waiting writes join it. This keeps
-/// the write-ahead log from growing.
+/// The store combines queued writes into one database transaction, and stops adding writes once the
+/// transaction has this many bytes. The limit keeps the write-ahead log from growing.
 pub const STORE_GROUP_BYTES_MAX: usize = 16 << 20;
-/// Number of read-only connections of the store. Each may block one thread.
+/// Number of read-only database connections that the store opens. Each connection may block one
+/// thread while it reads.
 pub const STORE_READERS: usize = 3;
-/// Maximum number of keys that one round of compaction tracks, about 50 MiB. A log with more keys
-/// needs several rounds.
+/// Maximum number of keys that one round of compaction tracks. That many keys use about 50 MiB of
+/// memory. A log with more keys needs several rounds.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
-/// Maximum number of key index entries that a broker collects in memory before it saves them, about
-/// 15 MiB. While they are being saved, lookups may add up to the same number of new entries.
+/// Maximum number of key index entries that a broker collects in memory before it saves them to
+/// disk. That many entries use about 15 MiB. While a save is in progress, key lookups may collect
+/// up to the same number of new entries.
 pub const KEY_INDEX_UNSAVED_MAX: usize = 1 << 18;
 /// Maximum length of a key that can be looked up, in bytes. In base64, such a key fits in the
 /// headers of an HTTP/2 request.
 pub const LOOKUP_KEY_BYTES_MAX: usize = 8 << 10;
-/// Number of cluster events that each broker keeps. That covers an hour of a busy day, or several
-/// thousand new topics.
+/// Number of cluster events that each broker keeps. This is enough for about one hour of events in
+/// a busy cluster, or for the creation of several thousand topics.
 pub const EVENTS_MAX: u64 = 10_000;
-/// Maximum number of events that are reported for one image. Further events are only counted.
+/// Maximum number of events that are reported for one change of the cluster metadata. Any further
+/// events of that change are counted, but not reported individually.
 pub const EVENTS_PER_IMAGE_MAX: usize = 2_000;
 /// Maximum number of events in one response.
 pub const EVENTS_LIST_MAX: u32 = 1_000;
 /// Maximum number of event streams that a broker serves at once. Each holds a connection.
 pub const EVENT_STREAMS_MAX: usize = 64;
-/// Maximum number of record streams that a broker serves at once. Each holds a connection and about
-/// [`STREAM_PIECE_BYTES`].
+/// Maximum number of record streams that a broker serves at once. Each stream holds a connection
+/// and about [`STREAM_PIECE_BYTES`] of memory.
 pub const STREAMS_MAX: usize = 256;
 /// Maximum size of the records that a stream sends in one chunk, in bytes. A chunk can always hold
 /// one record, whatever its size.
@@ -170,8 +180,8 @@ pub const REPLICATE_BODY_BYTES_MAX: usize = REPLICATE_BYTES_MAX + LARGE_BATCH_BY
 /// Maximum size of one disk read for a lagging follower, in bytes. A read can always return one
 /// batch, whatever its size.
 pub const LOAD_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of partitions that are read from disk at the same time for one follower broker.
-/// Reads that are complete but not yet sent count too.
+/// Maximum number of partitions that a leader reads from disk at the same time for one follower
+/// broker. A completed read still counts toward the limit until its records have been sent.
 pub const LOADS_MAX: usize = 4;
 /// Number of committed image changes that are kept to bring lagging brokers up to date. A broker
 /// that is further behind gets the whole image.
@@ -192,32 +202,34 @@ pub const DELAY_PARTITIONS: u32 = 8;
 /// Maximum delay of a publish, in milliseconds: 30 days.
 pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// Maximum number of pending batches of delayed records in one partition of the internal topic.
-/// Above it, publishers get 503 and must retry. The leader keeps the due time, destination and id
-/// of each batch in memory, about 230 bytes.
+/// Above this limit, publishers get 503 and must retry. For each pending batch, the leader keeps
+/// the due time, destination and id in memory, which takes about 230 bytes.
 pub const DELAY_WAITING_MAX: usize = 500_000;
-/// Maximum size of a batch of delayed records, in bytes. With its framing, the batch becomes one
-/// record of the internal topic.
+/// Maximum size of a batch of delayed records, in bytes. The batch is stored as a single record of
+/// the internal topic, so the limit leaves space for the framing around it.
 pub const DELAY_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
-/// Maximum size of a delayed batch that holds one large record, in bytes. A restore sends it as
-/// Base64 in one request.
+/// Maximum size of a delayed batch that holds one large record, in bytes. A restore sends such a
+/// batch in a single request, so its Base64 encoding must fit in a request body.
 pub const DELAY_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
-/// How many bytes a partition of the internal topic for delayed records may hold beyond twice its
-/// pending data. Above that, the oldest pending records are moved to the end of the log, and the
-/// log is trimmed up to the first pending record that remains.
+/// A partition of the internal topic for delayed records may grow to twice the size of its pending
+/// records plus this many bytes. When the partition grows larger, the oldest pending records are
+/// moved to the end of the log. The log is then trimmed up to the first pending record that
+/// remains.
 pub const DELAY_LOG_SPARE_BYTES: u64 = 4 << 20;
 /// The log of delayed records is trimmed once it starts with this many bytes of records that are no
 /// longer pending.
 pub const DELAY_CUT_BYTES: u64 = 256 << 10;
-/// Maximum number of batches of delayed records in one delivery or one move.
+/// Maximum number of batches of delayed records that are processed in one step. A step either
+/// delivers the batches to their destination, or moves them to the end of the internal log.
 pub const DELAY_DELIVERY_REQUESTS_MAX: usize = 1_000;
-/// Maximum size of one delivery or one move of delayed records, in bytes. One batch is always
-/// allowed, whatever its size.
+/// Maximum number of bytes of delayed records that one step delivers to their destination or moves
+/// to the end of the internal log. A step can always process one batch, whatever its size.
 pub const DELAY_DELIVERY_BYTES_MAX: u64 = 1 << 20;
-/// Maximum number of partitions to which one leader of delayed records delivers at the same time.
-/// Further partitions take turns.
+/// Maximum number of destination partitions to which the leader of an internal partition of delayed
+/// records delivers at the same time. Any further destination partitions wait for their turn.
 pub const DELAY_DELIVERIES_MAX: usize = 32;
-/// Maximum number of batches of delayed records that one request cancels in one commit, so that
-/// deliveries continue during a large cancellation.
+/// Maximum number of batches of delayed records that are cancelled in one commit. A large
+/// cancellation is split into several commits, so that it does not block deliveries.
 pub const DELAY_CANCEL_MAX: usize = 2_000;
 /// Maximum number of records in one page of a list of delayed records.
 pub const DELAY_LIST_MAX: u32 = 1_000;
@@ -237,49 +249,56 @@ pub const GROUP_RECORD_BYTES_MAX: usize = RECORD_BYTES_MAX;
 /// Approximate overhead of a record in the internal topic for groups, beyond its key and value, in
 /// bytes.
 pub const GROUP_RECORD_FRAME_BYTES: usize = 64;
-/// How many bytes a partition of the internal topic for groups may hold beyond twice its live
-/// state. Above that, a snapshot is written and the older records are deleted. This is enough for
-/// about two thousand commits, which a new coordinator replays quickly.
+/// A partition of the internal topic for groups may grow to twice the size of its current state
+/// plus this many bytes. When the partition grows larger, the coordinator writes a snapshot and
+/// deletes the older records. This many bytes hold about two thousand offset commits, which a new
+/// coordinator can replay quickly.
 pub const GROUP_LOG_SPARE_BYTES: usize = 256 << 10;
 /// Maximum number of control messages that are queued for one peer. Further messages are dropped,
-/// and the state machines resend them. The limit is as large as the peer's inbox, because one
-/// message is sent for each partition of a broker when that broker comes back.
+/// and the state machines resend them. When a broker rejoins the cluster, one message is sent for
+/// each of its partitions. To allow for that burst, the limit is as large as the peer's inbox.
 pub const MESSAGES_MAX: usize = INBOX_MAX;
 /// Maximum nesting depth of a JSON value. It is low enough that parsers with a recursion limit can
 /// still read the value when it is nested in a poll response.
 pub const JSON_DEPTH_MAX: usize = 100;
-/// Default timeout of a publish, in milliseconds. It is longer than a failover.
+/// Default timeout of a publish, in milliseconds. The timeout is longer than a leader failover
+/// takes.
 pub const PUBLISH_TIMEOUT_MS_DEFAULT: u64 = 10_000;
 /// Maximum timeout that a publish or an admin request may ask for, in milliseconds.
 pub const REQUEST_TIMEOUT_MS_MAX: u64 = 60_000;
-/// Timeout for receiving a request's body, in milliseconds. It frees the buffer of a stalled
-/// client.
+/// Timeout for receiving a request's body, in milliseconds. The timeout ensures that the buffer of
+/// a stalled client is freed.
 pub const BODY_TIMEOUT_MS: u64 = 30_000;
 /// How many bytes of an oversized body are still read and discarded, so that the client gets the
 /// error response instead of a broken connection.
 pub const BODY_DISCARDED_MAX: usize = 64 << 20;
-/// Maximum size of a response to a typed request between brokers, in bytes. It allows for a full
-/// page and one large batch.
+/// Maximum size of a response to a typed request between brokers, in bytes. It is large enough for
+/// a full poll response plus one batch of the largest size.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
-/// Maximum size of a frame's body between brokers, in bytes. Older brokers accept only frames up to
-/// the size of the largest client request with its header. Only frames with large batches exceed
-/// that older limit.
+/// Maximum size of the body of a frame on a link between brokers, in bytes. Older brokers have a
+/// lower limit, which is the size of the largest client request including its header. Only frames
+/// that carry large batches exceed that lower limit.
 pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
 /// Maximum number of open jobs of one group in one partition, whether in flight or waiting for
 /// redelivery.
 pub const WORK_OPEN_MAX: usize = 10_000;
-/// Maximum number of records in one partition that wait for another record with the same key. Above
-/// it, all later records of the partition wait too.
+/// Maximum number of records in one partition that a work queue holds back because an earlier
+/// record with the same key is unfinished. Above this limit, all later records of the partition
+/// wait too, whatever their key.
 pub const WORK_HELD_MAX: usize = 100_000;
-/// A coordinator scans for more records when a queue has fewer free records than this.
+/// The coordinator of a work queue scans the partition for more records when it knows of fewer than
+/// this many records that are available for delivery.
 pub const WORK_AHEAD_MIN: usize = 1_000;
-/// Maximum number of records that one peek returns.
+/// Maximum number of records that one peek returns. A peek is the request with which a work queue's
+/// coordinator scans a partition for new jobs.
 pub const WORK_PEEK_RECORDS: usize = 2_000;
-/// Approximate number of bytes that one peek reads. See also [`WORK_PEEK_RECORDS`].
+/// Approximate number of bytes that a work queue's coordinator reads in one scan of a partition for
+/// new jobs. See also [`WORK_PEEK_RECORDS`].
 pub const WORK_PEEK_BYTES: usize = 1 << 20;
-/// Maximum number of records and finished ranges that one coordinator keeps in memory for all
-/// groups, about 16 MiB. Above it, the coordinator scans only partitions in which it knows of no
-/// undelivered records.
+/// Maximum number of entries that one coordinator keeps in memory for all its work queues. An entry
+/// is a record or a range of finished offsets. That many entries use about 16 MiB. Above this
+/// limit, the coordinator scans a partition for new jobs only if it knows of no undelivered records
+/// in that partition.
 pub const WORK_WEIGHT_MAX: usize = 400_000;
 /// Default number of failed attempts after which a job is dead-lettered.
 pub const WORK_ATTEMPTS_DEFAULT: u32 = 10;
@@ -287,26 +306,28 @@ pub const WORK_ATTEMPTS_DEFAULT: u32 = 10;
 pub const WORK_ACK_WAIT_MS_DEFAULT: u64 = 30_000;
 /// Default delay before a job that failed once is redelivered, in milliseconds.
 pub const WORK_RETRY_MS: u64 = 1_000;
-/// Default limit of the delay after further failures, in milliseconds.
+/// Default upper limit of a job's retry delay, in milliseconds. The delay grows with each further
+/// failure of the job.
 pub const WORK_RETRY_MS_MAX: u64 = 600_000;
 /// Maximum retry delay that a worker or a group may request, in milliseconds: one day.
 pub const WORK_DELAY_MS_MAX: u64 = 86_400_000;
 /// Delay before a failed dead-letter write is retried, in milliseconds.
 pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
-/// Maximum number of dead letters in one step of a redrive, in a selection, and in one page of a
-/// list.
+/// Maximum number of dead letters that one step of a redrive copies. The same limit applies to the
+/// dead letters that a request selects by id, and to one page of a dead-letter listing.
 pub const REDRIVE_STEP_LETTERS: usize = 1_000;
-/// Maximum size of the dead letters in one redrive step, in one page, and in one batch of copies,
-/// in bytes. One dead letter is always allowed, whatever its size.
+/// Maximum total size of the dead letters that one step of a redrive copies, in bytes. The same
+/// limit applies to one page of a dead-letter listing, and to one batch of republished copies. One
+/// dead letter is always allowed, whatever its size.
 pub const REDRIVE_BATCH_BYTES: usize = 1 << 20;
 /// A request stops reading a dead-letter topic after this many records, and returns a cursor from
 /// which to continue.
 pub const REDRIVE_REQUEST_RECORDS: usize = 10_000;
-/// Maximum number of separate ranges of redriven dead letters for one queue. They are logged as one
-/// record.
+/// Maximum number of separate offset ranges in which a work queue tracks its redriven dead letters.
+/// The number is limited because all ranges are written to the log as a single record.
 pub const REDRIVE_RANGES_MAX: usize = 10_000;
-/// Number of redriven jobs that a queue remembers, to recognize a dead letter that was written
-/// twice. It equals the limit of open jobs in a partition.
+/// Number of recently redriven jobs that a work queue remembers, so that it can recognize a second
+/// dead letter for the same job. The number equals the limit on open jobs in a partition.
 pub const REDRIVE_JOBS_REMEMBERED: usize = WORK_OPEN_MAX;
 /// Maximum time that a coordinator keeps a worker waiting for jobs, in milliseconds.
 pub const WORK_WAIT_MS_MAX: u64 = 5_000;

@@ -49,7 +49,8 @@ use std::sync::Arc;
 
 /// The size of a batch header.
 pub const HEADER_BYTES: usize = 68;
-/// The size of a frame's fields before the key, including the length field.
+/// The size, in bytes, of the fields that precede the key in a frame, including the length field. A
+/// frame is the encoding of one record in a batch.
 pub const FRAME_BYTES: usize = 21;
 const MAGIC: &[u8; 4] = b"PSB1";
 const CRC_FROM: usize = 40;
@@ -114,7 +115,7 @@ pub enum BatchError {
         /// Index of the frame, from 0.
         frame: u32,
     },
-    /// More records or bytes than `limits` allow, or none at all.
+    /// The batch is empty, or has more records or bytes than the `limits` module allows.
     #[error(
         "the batch holds {count} records in {length} bytes, which is outside the limits: it is empty, or \
         has too many records or bytes"
@@ -140,8 +141,8 @@ pub enum BatchError {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch {
     bytes: Bytes,
-    /// The receipts for idempotency keys. They are present only while the batch is in transit to a
-    /// leader or a follower.
+    /// The deduplication receipts, which record the idempotency keys of the requests in this batch.
+    /// They are present only while the batch is in transit to a leader or a follower.
     receipts: Option<Arc<[Receipts]>>,
 }
 
@@ -173,7 +174,7 @@ fn crc(bytes: &[u8]) -> u32 {
     .expect("32 bits")
 }
 
-/// Where in its batch a record starts.
+/// The byte position at which a record starts within its batch.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordStart(usize);
 
@@ -247,7 +248,8 @@ impl Batch {
         Ok(batch)
     }
 
-    /// Validates the frames and their offset deltas. Only a sparse batch may skip offsets.
+    /// Validates the encoded records (frames) and their offset deltas. Offsets may be skipped only
+    /// in a sparse batch, which is a batch from which records have been removed.
     fn check_frames(&self) -> Result<(), BatchError> {
         let mut at = HEADER_BYTES;
         let mut next = 0;
@@ -267,8 +269,8 @@ impl Batch {
         }
     }
 
-    /// Returns the header's flags: the compression of the frames (0 for none), and whether the
-    /// batch is sparse.
+    /// Returns the header's flags. They specify the compression of the records (0 for none), and
+    /// whether the batch is sparse, which means that records have been removed from it.
     pub fn flags(&self) -> u16 {
         u16::from_le_bytes([self.bytes[40], self.bytes[41]])
     }
@@ -290,8 +292,8 @@ impl Batch {
     pub fn end_offset(&self) -> Offset {
         self.base_offset() + u64::from(self.count())
     }
-    /// Returns the number of records. For a sparse batch, this includes the records that were
-    /// removed.
+    /// Returns the number of offsets that the batch spans. This equals the number of records,
+    /// unless records have been removed from the batch, for example by compaction.
     pub fn count(&self) -> u32 {
         u32_at(&self.bytes, 44)
     }
@@ -347,8 +349,9 @@ impl Batch {
         self.flags() == 0
     }
 
-    /// Iterates over the records of a plain batch in order. Any other batch must first be converted
-    /// with [`Batch::plain`], because its records cannot be borrowed from its bytes.
+    /// Iterates over the records of the batch in order. The batch must be plain, which means
+    /// uncompressed and in Pubsub's own format. Convert any other batch with [`Batch::plain`]
+    /// first, because records cannot be borrowed directly from its bytes.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.starts().map(|start| self.record_at(start))
     }
@@ -369,7 +372,8 @@ impl Batch {
         })
     }
 
-    /// Returns the record at one of this batch's own [`Batch::starts`].
+    /// Returns the record at the given position. The position must come from [`Batch::starts`] of
+    /// this same batch.
     pub fn record_at(&self, RecordStart(at): RecordStart) -> Record<'_> {
         let base_timestamp = self.base_timestamp_ms();
         let end = at + 4 + u32_at(&self.bytes, at) as usize;
@@ -410,7 +414,8 @@ fn frame_end(bytes: &[u8], at: usize) -> Option<usize> {
     (end <= bytes.len() && at as u64 + parts <= end as u64 && known).then_some(end)
 }
 
-/// Builds a batch from records; offsets and timestamps are left for the leader ([`Batch::placed`]).
+/// Builds a batch from records. The leader assigns the offsets and timestamps later, with
+/// [`Batch::placed`].
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     frames: BytesMut,
@@ -422,7 +427,7 @@ pub struct BatchBuilder {
 /// The fields with which an idempotent producer identifies a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Chosen by the producer; not all zero.
+    /// The producer's id, which the producer chooses itself. It must not be all zeros.
     pub id: uuid::Uuid,
     /// Increases when a new producer with the same id takes over.
     pub epoch: u16,
@@ -436,7 +441,7 @@ impl BatchBuilder {
         Self::default()
     }
 
-    /// Marks the batch as an idempotent producer's.
+    /// Sets the idempotent producer that the batch comes from.
     pub fn producer(&mut self, producer: Producer) -> &mut Self {
         self.producer = Some(producer);
         self
@@ -473,7 +478,8 @@ impl BatchBuilder {
         self
     }
 
-    /// Appends all records of a plain batch, so that separate publishes share a commit.
+    /// Appends all records of `batch`, which must be uncompressed and in Pubsub's own format. This
+    /// merges separate publishes into one batch, so that they are committed together.
     pub fn append(&mut self, batch: &Batch) -> &mut Self {
         let first = self.count;
         let start = self.frames.len();
@@ -492,7 +498,7 @@ impl BatchBuilder {
         self.count
     }
 
-    /// Returns the bytes that the finished batch will have.
+    /// Returns the size that the finished batch will have, in bytes.
     pub fn len(&self) -> usize {
         HEADER_BYTES + self.frames.len()
     }

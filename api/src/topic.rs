@@ -12,8 +12,8 @@ pub struct TopicConfig {
     /// The requested number of replicas. `partitions[].replicas` may differ while brokers are
     /// missing.
     pub replication_factor: u32,
-    /// The minimum number of in-sync replicas for accepting a publish with `acks=all`. It is also
-    /// the size below which the ISR does not shrink.
+    /// The minimum number of in-sync replicas that a partition needs to accept a publish with
+    /// `acks=all`. The ISR also never shrinks below this size.
     pub min_isr: u32,
     /// Delete records older than this, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,7 +44,7 @@ pub struct TopicConfig {
     /// How long idempotency keys are remembered. `None` means [`DEDUP_WINDOW_MS_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup_window_ms: Option<u64>,
-    /// The Kafka settings that the other fields do not represent.
+    /// The topic's Kafka configuration entries that have no corresponding field in this struct.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_settings: BTreeMap<String, String>,
 }

@@ -17,6 +17,7 @@ pub fn is_traceparent(text: &str) -> bool {
         return false;
     };
     let is_known = is_hex(version, 2) && *version != "ff" && (*version != "00" || rest.is_empty());
-    // A comma means that the header was sent twice.
+    // HTTP joins repeated headers with commas, so a comma means that the header was sent twice.
+    // Such a value is invalid.
     is_known && is_id(trace, 32) && is_id(span, 16) && is_hex(flags, 2) && !text.contains(',')
 }

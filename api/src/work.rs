@@ -1,4 +1,4 @@
-//! The values of work queues that appear in HTTP bodies.
+//! The work queue types that appear in HTTP request and response bodies.
 
 pub mod backoff;
 
@@ -68,7 +68,7 @@ pub enum DeadLetterMode {
 }
 
 impl DeadLetterMode {
-    /// Returns whether this is the default.
+    /// Returns whether the group receives only its own dead letters, which is the default.
     pub fn is_own(&self) -> bool {
         *self == Self::Own
     }

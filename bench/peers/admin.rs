@@ -41,7 +41,7 @@ pub(crate) async fn create(
     let (partitions, replicas) = size;
     let settings: &[_] = if sync { &[(FLUSH_MESSAGES, "1")] } else { &[] };
     let mut body = Writer::bare();
-    // One topic, with no explicit assignment.
+    // The request creates one topic, and leaves the assignment of replicas to the cluster.
     body.i32(1)
         .string(topic)
         .i32(partitions.cast_signed())
@@ -80,12 +80,13 @@ pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets whether a Kafka cluster syncs each append to its internal transaction and offset logs. All
-/// topics share these logs, so the setting is applied before each run.
+/// Sets whether a Kafka cluster syncs each append to its internal transaction and offset topics.
+/// These internal topics are shared by all benchmark runs, so the setting is applied before each
+/// run.
 ///
 /// # Errors
-/// Fails if a request fails. Also fails until the logs exist and every broker has the setting, so
-/// the caller must retry.
+/// Fails if a request fails. Also fails until the internal topics exist and every broker has the
+/// setting, so the caller must retry.
 pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyhow::Result<()> {
     let value = if sync { 1 } else { i64::MAX }.to_string();
     for (key_type, topic) in [(0, "__consumer_offsets"), (1, "__transaction_state")] {
@@ -101,7 +102,7 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
                 .call(Api::FindCoordinator, 1, &body.into_bytes())
                 .await?;
             let mut body = Writer::bare();
-            // One topic and one SET operation, with `validate_only` off.
+            // The request has one topic with one SET operation, and `validate_only` is false.
             body.i32(1)
                 .i8(TOPIC)
                 .string(topic)
@@ -123,7 +124,7 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
 /// know the topic.
 async fn flush_messages(socket: &mut Socket, topic: &str) -> anyhow::Result<Option<String>> {
     let mut body = Writer::bare();
-    // One topic and one setting, without its synonyms.
+    // The request asks for one setting of one topic, and `include_synonyms` is false.
     body.i32(1)
         .i8(TOPIC)
         .string(topic)
@@ -150,7 +151,7 @@ async fn metadata(socket: &mut Socket, topics: &[&str]) -> anyhow::Result<bytes:
     body.list(topics, |body, topic| {
         body.string(topic);
     });
-    // The request must not create the topic.
+    // Set `allow_auto_topic_creation` to false, so that this request does not create the topic.
     body.i8(0);
     socket.call(Api::Metadata, 4, &body.into_bytes()).await
 }
@@ -222,7 +223,7 @@ pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
     let subject = format!("$JS.API.STREAM.CREATE.{SUBJECT}");
     let settings = settings.to_string();
     let mut socket = Socket::open_nats(address).await?;
-    // A cluster without a leader does not reply.
+    // The timeout is needed because a NATS cluster without a leader does not reply at all.
     let reply = tokio::time::timeout(
         Duration::from_secs(1),
         socket.request(&subject, settings.as_bytes()),

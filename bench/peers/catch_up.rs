@@ -1,5 +1,5 @@
-//! Catch-up reads: readers go through a backlog from its start, and check the offset and every byte
-//! of each value.
+//! The catch-up benchmark. Readers read a backlog of records from the beginning, and verify the
+//! offset and every byte of each value.
 
 use super::client::{Client, ReadOptions};
 use super::figures::{Outcome, Seen};
@@ -10,21 +10,22 @@ use anyhow::ensure;
 use futures::future::try_join_all;
 use std::time::{Duration, Instant};
 
-/// Each reader reads the whole topic, with one connection to each of its brokers.
+/// The number of concurrent readers. Each reader reads the whole topic, and has one connection to
+/// each broker that serves the topic.
 const READERS: usize = 4;
 /// The number of connections to each broker that publish the backlog.
 const PUBLISHERS: usize = 16;
-/// The maximum wait of a read. A follower may learn of the last commit slightly later than the
-/// publisher does.
+/// How long a read waits for records, in milliseconds. A read may have to wait because a follower
+/// can learn of the last commit slightly later than the publisher does.
 const WAIT_MS: i32 = 5_000;
 
-/// Returns the number of the value that belongs at an offset.
+/// Returns the number that is encoded in the test record at this partition and offset.
 fn number(partition: u32, offset: u64) -> u64 {
     u64::from(partition) << 40 | offset
 }
 
-/// Publishes the backlog. Each partition has only one batch in flight, so that every value is
-/// stored at the offset encoded in it.
+/// Publishes the backlog of records. Each value encodes the offset at which it must be stored. To
+/// keep the values in that order, each partition has only one batch in flight.
 pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> anyhow::Result<()> {
     let values = Numbered::new(bytes);
     let publish = async |route: &Route, partitions: &[u32]| {
@@ -50,7 +51,8 @@ pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> any
     Ok(())
 }
 
-/// Reads the backlog repeatedly for at least `time`. Every pass is completed.
+/// Reads the whole backlog repeatedly until `time` has elapsed. A pass that is in progress at that
+/// moment still runs to the end.
 ///
 /// # Errors
 /// Fails if a record is missing, duplicated, out of order or changed.
@@ -74,7 +76,8 @@ pub(crate) async fn run(
     Ok(Outcome::of(seen, begun.elapsed()))
 }
 
-/// Reads the partitions of a route once, from the first record to the last.
+/// Reads each partition in `route` once, from the first record to the last. A route is a broker
+/// together with the partitions that are read from it.
 async fn pass(
     client: &mut Client,
     route: &Route,

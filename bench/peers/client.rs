@@ -1,4 +1,5 @@
-//! A client with one request in flight. It is used by the loads that verify the records they read.
+//! A client that sends one request at a time. It is used by the benchmark workloads that verify the
+//! records they read.
 
 use super::load::Protocol;
 use super::nats::SUBJECT;
@@ -143,7 +144,8 @@ impl Client {
     pub(crate) async fn subscribe(&mut self) -> anyhow::Result<()> {
         if let Link::Nats(socket) = &mut self.link {
             let subject = format!("{}-records", socket.inbox()?);
-            // A consumer delivers only to a subscription without wildcards.
+            // A NATS consumer delivers records only to a subscription without wildcards, so
+            // subscribe to the exact subject.
             socket.subscribe(&subject).await?;
             let config =
                 json!({"deliver_subject": subject, "deliver_policy": "new", "ack_policy": "none"});

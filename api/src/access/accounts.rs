@@ -1,4 +1,4 @@
-//! Which tokens of Kubernetes service accounts are accepted, and which are revoked.
+//! The rules that decide whether the token of a Kubernetes service account is accepted or revoked.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,11 +14,11 @@ const USUAL_AUDIENCES: [&str; 2] = [
     "https://kubernetes.default.svc.cluster.local",
 ];
 
-/// The operator's information about service accounts. This is the body of
-/// `PUT /admin/account-keys`.
+/// The information about service accounts that the Kubernetes operator sends to the brokers, as the
+/// body of `PUT /admin/account-keys`.
 ///
-/// The image holds it as plain JSON, which older brokers store unchanged, so it needs no feature
-/// level.
+/// The cluster metadata holds this value as untyped JSON, which older brokers store unchanged. The
+/// value can therefore be used at any feature level of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -28,10 +28,12 @@ pub struct AccountKeys {
     /// The issuers of the cluster's tokens.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub issuers: Vec<String>,
-    /// The audiences of the Kubernetes API, which a pod's default token has.
+    /// The audiences of the Kubernetes API server. A pod's default service account token is issued
+    /// for these audiences.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
-    /// The accounts that exist. Nothing is revoked in a namespace that is not listed.
+    /// The service accounts that exist, by namespace. If a namespace is missing from this map, the
+    /// tokens of its accounts are never treated as revoked.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub namespaces: BTreeMap<String, ServiceAccounts>,
 }
@@ -93,7 +95,8 @@ impl AccountKeys {
 pub struct AccountPolicy {
     /// The audience of tokens that are meant for this Pubsub cluster.
     pub audience: String,
-    /// The other accepted audiences. If empty, the audiences of the Kubernetes API are accepted.
+    /// The audiences that are accepted in addition to `audience`. If this list is empty, the
+    /// audiences of the Kubernetes API server are accepted.
     pub audiences: Vec<String>,
     /// The accepted issuers. If empty, the issuers that the operator reports are accepted.
     pub issuers: Vec<String>,
@@ -111,8 +114,9 @@ impl AccountPolicy {
         }
     }
 
-    /// Returns the accepted audiences for a token from `issuer`. By default, Kubernetes uses its
-    /// issuer as its audience.
+    /// Returns the accepted audiences for a token from `issuer`. If no additional audiences are
+    /// configured, the result includes `issuer` itself, because Kubernetes uses the issuer as the
+    /// default audience of its tokens.
     pub fn audiences<'a>(
         &'a self,
         supplied: &'a AccountKeys,

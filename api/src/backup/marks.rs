@@ -1,16 +1,19 @@
-//! Which offsets of a dead-letter partition are redriven.
+//! Tracks which offsets of a dead-letter partition have been redriven, that is, copied back to the
+//! source topic.
 
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// An offset range: its first offset, its exclusive end, and how many of the queue's dead letters
-/// it contains.
+/// A range of offsets in a dead-letter partition. The fields are the first offset, the exclusive
+/// end, and the number of dead letters in the range that belong to the work queue being tracked.
 pub type Span = (Offset, Offset, u64);
 
-/// Ascending offset ranges in which all dead letters of one queue have been redriven. A range may
-/// also span records of other queues, so a dead-letter topic that several queues share needs no
-/// more ranges than a topic that one queue uses alone.
+/// Ascending offset ranges in which all dead letters of one work queue have been redriven.
+///
+/// Several queues can share a dead-letter topic, and a range may include the records of the other
+/// queues. Those records therefore do not split a range, and sharing a topic does not increase the
+/// number of ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks(Vec<Span>);
 
@@ -20,8 +23,9 @@ impl Marks {
         &self.0
     }
 
-    /// Returns whether the ranges ascend, do not touch, and count no more dead letters than they
-    /// have offsets.
+    /// Returns whether the ranges are valid. They must be in ascending order, with a gap between
+    /// each range and the next. The dead-letter count of a range must not exceed the length of the
+    /// range.
     pub fn is_valid(&self) -> bool {
         self.0
             .iter()
@@ -33,12 +37,12 @@ impl Marks {
                 .all(|(start, end, count)| *count <= end - start)
     }
 
-    /// Returns whether an offset is marked.
+    /// Returns whether `offset` lies in one of the redriven ranges.
     pub fn contains(&self, offset: Offset) -> bool {
         self.skip(offset) > offset
     }
 
-    /// Returns the first unmarked offset at or after `offset`.
+    /// Returns the first offset at or after `offset` that does not lie in a redriven range.
     pub fn skip(&self, offset: Offset) -> Offset {
         let next = self.ending_after(offset).first();
         next.filter(|(start, ..)| *start <= offset)
@@ -65,8 +69,8 @@ impl Marks {
         &self.0[self.0.partition_point(|(_, end, _)| *end <= offset)..]
     }
 
-    /// Returns the marks with these ranges added. Their counts must not include dead letters that
-    /// are marked already.
+    /// Returns a copy of these ranges with `spans` merged in. The counts in `spans` must not
+    /// include dead letters that the existing ranges already count.
     #[must_use]
     pub fn with(&self, spans: &[Span]) -> Self {
         let mut all: Vec<Span> = self

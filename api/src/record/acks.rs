@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Acks {
     /// Once every in-sync replica has synced the record.
     All,
-    /// Once the leader has synced it.
+    /// Once the leader has synced the record to disk.
     Leader,
     /// Immediately, without waiting for a sync.
     None,

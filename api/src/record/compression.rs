@@ -239,7 +239,8 @@ mod tests {
             for at in HEADER_BYTES..good.bytes().len() {
                 let mut body = good.bytes()[HEADER_BYTES..].to_vec();
                 body[at - HEADER_BYTES] ^= 0x5a;
-                // Some corrupt input still decompresses. The resulting frames are then validated.
+                // Some corrupt input still decompresses, and is then checked by the validation of
+                // the records. Either result is acceptable, as long as the call does not panic.
                 let _ = good.with_frames(how.flags(), &[&body]).plain();
             }
             let _ = Batch::decode(Bytes::from_static(b"PSB1"));

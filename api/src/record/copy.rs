@@ -1,8 +1,9 @@
 //! Copies records so that a copy looks identical to its original to both HTTP and Kafka clients.
 //!
-//! The plain form of a Kafka record lacks the producer's timestamp and the order of the headers,
-//! and does not distinguish text from a JSON string. [`KafkaForm`] holds only that missing
-//! information, so a copy can be edited in its plain form and then stored as a Kafka record again.
+//! Converting a Kafka record to Pubsub's own format, the plain form, loses the producer's
+//! timestamp, the order of the headers, and the distinction between raw text and a JSON string.
+//! [`KafkaForm`] holds exactly that information. A copy can therefore be edited in its plain form
+//! and then stored as a Kafka record again.
 
 use super::kafka::{self, KafkaRecord, Writer, headers};
 use super::{Batch, BatchBuilder, BatchError, Record, ValueKind};
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// The parts of a record that Kafka clients see but its plain form lacks.
+/// The properties of a record that are visible to Kafka clients, but are lost when the record is
+/// converted to Pubsub's own format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -32,8 +34,8 @@ pub struct KafkaForm {
 }
 
 impl Batch {
-    /// Returns the Kafka form of each record in `wanted`. The result is empty unless this is a
-    /// Kafka batch.
+    /// Returns a `KafkaForm` for each record whose offset is in `wanted`. The result is empty
+    /// unless this is a Kafka batch.
     ///
     /// # Errors
     /// Same as [`Batch::plain`].

@@ -25,8 +25,9 @@ use writer::write_batch;
 
 /// The header flags that identify a Kafka batch.
 pub(super) const FLAGS: u16 = 0x100;
-/// The maximum number of records in a Kafka batch. Such a batch is limited only by its size, and a
-/// record has at least seven bytes.
+/// The maximum number of records in a Kafka batch. Kafka batches have no separate limit on the
+/// record count, so this value is the maximum batch size divided by seven bytes, the size of the
+/// smallest record.
 pub(super) const RECORDS_MAX: usize = BATCH_BYTES_MAX / 7;
 
 /// The maximum number of headers in a record from a Kafka client. The size limit alone would allow
@@ -85,8 +86,8 @@ pub struct KafkaSizes {
     pub record_bytes_max: usize,
     /// The largest combined size of key and headers in any record.
     pub key_and_headers_bytes_max: usize,
-    /// Whether the batch exceeds the limits of a plain batch, and therefore needs
-    /// feature level 8.
+    /// Whether the batch would exceed the limits of a batch in Pubsub's own format. Such a batch is
+    /// accepted only if the cluster has reached feature level 8.
     pub is_large: bool,
     /// The uncompressed size of the batch.
     pub uncompressed_bytes: usize,
@@ -94,7 +95,8 @@ pub struct KafkaSizes {
     timestamp_delta_max: i64,
 }
 
-/// One record of a batch in the batch's own format.
+/// One encoded record, with the fields that compaction needs. `bytes` is in the format of the
+/// record's batch, which is either Pubsub's or Kafka's.
 pub(super) struct Piece<'a> {
     /// The record's offset relative to the batch's base offset.
     pub(super) delta: u32,
@@ -107,7 +109,7 @@ pub(super) struct Piece<'a> {
 pub(super) struct KafkaRecord<'a> {
     /// The record's offset relative to the batch's base offset.
     pub(super) delta: u32,
-    /// Relative to the batch's first timestamp.
+    /// The record's timestamp relative to the batch's first timestamp, in milliseconds.
     pub(super) timestamp_delta: i64,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
@@ -125,10 +127,12 @@ impl<'a> KafkaRecord<'a> {
         }
     }
 
-    /// Converts the record to its plain form, and returns the headers, the value kind and the
-    /// value. The value is treated as JSON if every reader can parse it. Other text becomes a JSON
-    /// string, and anything else stays bytes. With `exact`, that other text also stays bytes, so
-    /// that Kafka clients get it back unchanged.
+    /// Converts the record to Pubsub's own format, and returns the headers, the value kind and the
+    /// value.
+    ///
+    /// A value that every reader can parse as JSON is treated as JSON. A value that is not UTF-8
+    /// stays bytes. Any other text becomes a JSON string, unless `exact` is set. With `exact`, such
+    /// text stays bytes, so that Kafka clients get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
         let Some(value) = self.value else {
@@ -335,9 +339,9 @@ impl Batch {
             .map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
     }
 
-    /// Returns the records of a Kafka batch as one plain batch. With `exact`, a text value that is
-    /// not JSON is kept as bytes. Brokers store such values that way at feature levels below
-    /// feature level 5.
+    /// Converts a Kafka batch to one uncompressed batch in Pubsub's own format. With `exact`, a
+    /// text value that is not JSON is kept as bytes instead of becoming a JSON string. Brokers
+    /// store such values as bytes while the cluster's feature level is below 5.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the records do not fit into one batch. Otherwise the same as
@@ -429,7 +433,8 @@ impl Batch {
         if out.len() < HEAD {
             return Err(BatchError::Compression);
         }
-        // Kafka's checksum covers neither the base offset nor the leader epoch.
+        // These two fields can be overwritten without updating Kafka's checksum, which covers
+        // neither the base offset nor the leader epoch.
         out[..8].copy_from_slice(&self.base_offset().to_be_bytes());
         out[12..16].copy_from_slice(&self.leader_epoch().0.to_be_bytes());
         Ok(out.freeze())
@@ -801,7 +806,8 @@ mod tests {
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x41;
-            // Some mutations produce another valid batch.
+            // The results are ignored, because some mutations produce another valid batch. The
+            // calls only must not panic.
             let _ = Batch::of_kafka(&signed(bad.clone()));
             let _ = Batch::of_kafka(&good[..at]);
             if at >= CRC_FROM {

@@ -1,8 +1,9 @@
-//! Large batches, which exceed [`BATCH_BYTES_MAX`] and which earlier releases cannot decode.
+//! Support for large batches. A batch is large if it exceeds [`BATCH_BYTES_MAX`]. Earlier releases
+//! cannot decode such a batch.
 //!
-//! Only a Kafka batch, or a batch of one record, may be large. Readers of plain batches therefore
-//! get a large batch only for a record that does not fit into an ordinary one. Code that publishes
-//! a batch must check it against [`TopicConfig::batch_bytes_max`].
+//! Only a Kafka batch, or a batch of one record, may be large. A client that reads Pubsub's own
+//! format therefore receives a large batch only when a single record does not fit into an ordinary
+//! batch. Code that publishes a batch must check its size against [`TopicConfig::batch_bytes_max`].
 
 use super::Batch;
 use crate::ids::TopicName;
@@ -18,7 +19,9 @@ impl Batch {
         self.bytes.len() > BATCH_BYTES_MAX
     }
 
-    /// Returns the size limit for a batch of this form, whether compressed or not.
+    /// Returns the size limit for this batch, in bytes. Kafka batches and batches of one record
+    /// have a higher limit than other batches. The limit applies to both the compressed and the
+    /// uncompressed size.
     pub(super) fn bytes_max(&self) -> usize {
         if self.count() == 1 || self.is_kafka() {
             LARGE_BATCH_BYTES_MAX
@@ -59,10 +62,12 @@ pub fn check_record_size(
     Ok(())
 }
 
-/// Encodes the text value of a Kafka record as a JSON string, which escaping can make up to six
-/// times larger. Returns `None` if the string does not fit into a batch. The batch must also have
-/// space for `beside` bytes of key and headers, and for the headers that dead-lettering adds. The
-/// limit of a large batch applies only if the text is already large before escaping.
+/// Encodes the text value of a Kafka record as a JSON string. Escaping can make the text up to six
+/// times larger.
+///
+/// Returns `None` if the string does not fit into a batch together with `beside` bytes of key and
+/// headers, and with the headers that dead-lettering adds. The higher size limit of large batches
+/// applies only if the text exceeds the default record limit before escaping.
 pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     const DEAD_LETTER_BYTES: usize = 64 << 10;
     let is_large = text.len() > RECORD_BYTES_MAX;
@@ -77,8 +82,8 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
             .ok()
             .filter(|string| string.len() <= bytes_max);
     }
-    // A fixed-size buffer makes encoding fail as soon as the limit is reached. Its memory pages are
-    // not touched until they are written.
+    // With a fixed-size buffer, encoding fails as soon as the limit is reached. The unused part of
+    // the buffer costs no physical memory, because its pages are never touched.
     let mut buffer = Cursor::new(vec![0; bytes_max].into_boxed_slice());
     serde_json::to_writer(&mut buffer, text).ok()?;
     let length = usize::try_from(buffer.position()).ok()?;
@@ -100,7 +105,8 @@ impl TopicConfig {
         raises_record_limit(self.max_record_bytes)
     }
 
-    /// Returns the size limit for a published batch, whether compressed or not.
+    /// Returns the size limit for a batch that is published to this topic, in bytes. The limit
+    /// applies to both the compressed and the uncompressed size.
     pub fn batch_bytes_max(&self) -> usize {
         if self.allows_large_records() {
             LARGE_BATCH_BYTES_MAX

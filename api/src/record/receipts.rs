@@ -1,7 +1,8 @@
-//! The receipts that brokers send each other together with a batch. See [`crate::dedup`].
+//! Encodes the deduplication receipts that brokers send each other together with a batch. A receipt
+//! records the idempotency key of a publish. See [`crate::dedup`].
 //!
-//! On a link, a batch with receipts is preceded by `PSK1`, the length of the receipts as a `u32`,
-//! and the encoded receipts.
+//! On a link between brokers, a batch with receipts is preceded by the bytes `PSK1`, the length of
+//! the receipts as a `u32`, and the encoded receipts.
 
 use super::{Batch, BatchError};
 use crate::dedup::{Claim, Receipts, codec};
@@ -23,7 +24,7 @@ impl Batch {
         }
     }
 
-    /// Returns the batch with these receipts.
+    /// Returns the batch with its deduplication receipts replaced by `receipts`.
     #[must_use]
     pub fn with_receipts(self, receipts: &[Receipts]) -> Self {
         Self {

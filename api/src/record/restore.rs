@@ -1,4 +1,4 @@
-//! Stored batches that a backup copies into another log.
+//! Validates and adjusts stored batches so that a backup can copy them into another log.
 
 use super::{Batch, BatchBuilder, BatchError, CRC_FROM, ValueKind, crc};
 use crate::ids::{LeaderEpoch, Offset};
@@ -6,13 +6,14 @@ use bytes::BytesMut;
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// The maximum number of offsets in one gap. Kafka clients read a batch's offset count as a signed
-/// 32-bit integer.
+/// The maximum number of offsets in one gap, which is a batch without records. The number is
+/// limited because Kafka clients read a batch's offset count as a signed 32-bit integer.
 const GAP_OFFSETS_MAX: u32 = i32::MAX.cast_unsigned();
 
 impl Batch {
-    /// Returns the batch without its producer's id, epoch and sequence. A reader that learned these
-    /// values could use them to fence the producer.
+    /// Returns the batch without its producer's id, epoch and sequence. A client that learned these
+    /// values could publish under the same id with a higher epoch, which would lock out the real
+    /// producer.
     #[must_use]
     pub fn without_producer(&self) -> Self {
         if self.producer_id().is_nil() {
@@ -26,7 +27,7 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns an idempotent producer's batch under another producer id.
+    /// Returns a copy of an idempotent producer's batch, with the producer id replaced by `id`.
     #[must_use]
     pub fn with_producer_id(&self, id: uuid::Uuid) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
@@ -36,8 +37,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Like [`Batch::placed`], but the records keep their offsets and timestamps. Retention counts
-    /// from `now_ms`.
+    /// Prepares a batch from a backup for appending. Unlike [`Batch::placed`], this method keeps
+    /// the offsets and timestamps of the records. The batch's retention period starts at `now_ms`.
     #[must_use]
     pub fn restored(&self, epoch: LeaderEpoch, now_ms: i64) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
@@ -64,15 +65,15 @@ impl Batch {
             })
     }
 
-    /// Checks that the batch is well-formed enough for a broker to have stored it, so that both
-    /// HTTP and Kafka clients can read it. The limits for publishing do not apply, because stored
-    /// records such as dead letters may exceed them.
+    /// Checks that the batch is valid as a stored batch, which means that both HTTP and Kafka
+    /// clients can read it. The limits for publishing are not checked, because stored records such
+    /// as dead letters may exceed them.
     ///
     /// # Errors
     /// Fails if the batch is malformed or has no records.
     pub fn check_stored(&self) -> Result<(), BatchError> {
         const MALFORMED: BatchError = BatchError::Frame { frame: 0 };
-        // Bounded so that differences of timestamps cannot overflow.
+        // Limit the range of the timestamp, so that subtracting two timestamps cannot overflow.
         if !(0..i64::MAX / 2).contains(&self.base_timestamp_ms()) {
             return Err(MALFORMED);
         }
@@ -90,7 +91,8 @@ impl Batch {
             return self.check_kafka().map(drop).map_err(|_| MALFORMED);
         }
         let dense = self.dense()?;
-        // JSON is copied into responses verbatim, so invalid JSON could inject additional records.
+        // Stored JSON is copied into responses verbatim. Without this check, crafted invalid JSON
+        // could inject additional records into a response.
         let is_json = |text| serde_json::from_slice::<&RawValue>(text).is_ok();
         let invalid = dense.iter().flat_map(Self::records).find(|record| {
             let headers = record

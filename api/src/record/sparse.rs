@@ -9,8 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// The flag that marks a sparse batch. It is combined with the flags for the records' encoding.
 pub(super) const SPARSE: u16 = 0x200;
-/// The maximum number of offsets in one gap. Kafka clients read a batch's offset count as a signed
-/// 32-bit integer.
+/// The maximum number of offsets in one gap, which is a batch without records. The number is
+/// limited because Kafka clients read a batch's offset count as a signed 32-bit integer.
 const GAP_MAX: u32 = i32::MAX as u32;
 
 /// The parts of a record that compaction examines.
@@ -36,8 +36,9 @@ pub enum Thinned {
 }
 
 impl Batch {
-    /// Creates a gap of `count` offsets. Publishing it lets a copy of a compacted topic skip the
-    /// same offsets as the original.
+    /// Creates a gap, which is a batch that spans `count` offsets but has no records. A client that
+    /// copies a compacted topic publishes gaps, so that the copy skips the same offsets as the
+    /// original.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if `count` is 0.
@@ -137,14 +138,15 @@ impl Batch {
             .unwrap_or(plain)
     }
 
-    /// Returns a gap with this batch's offsets. The gap keeps the producer fields, so that brokers
-    /// can still detect duplicates.
+    /// Returns a batch that spans the same offsets as this batch, but has no records. The result
+    /// keeps the producer's id, epoch and sequence, so that brokers can still detect duplicates.
     #[must_use]
     pub fn emptied(&self) -> Self {
         self.with_frames(SPARSE, &[])
     }
 
-    /// Returns the gap that replaces this batch, merged with the gap `before` if possible.
+    /// Returns a gap, which is a batch without records, to replace this batch. If `before` is the
+    /// preceding gap and the two can be merged, the result covers the offsets of both.
     pub fn gap_after(&self, before: Option<&Self>) -> Self {
         let joins = |gap: &&Self| {
             gap.is_gap()
@@ -158,7 +160,8 @@ impl Batch {
         first.as_gap(first.base_offset()..self.end_offset(), newest)
     }
 
-    /// Returns the part of a gap that begins at `offset`, which lies within it.
+    /// Returns the part of this gap from `offset` to the end. This batch must be a gap, that is, a
+    /// batch without records, and it must contain `offset`.
     #[must_use]
     pub fn gap_from(&self, offset: Offset) -> Self {
         debug_assert!(self.is_gap() && (self.base_offset()..self.end_offset()).contains(&offset));
@@ -179,8 +182,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns a batch for iteration only, with decompressed frames and a count equal to the number
-    /// of frames present.
+    /// Returns a decompressed copy of the batch whose record count is the number of records that
+    /// are actually present. Use the copy only to iterate over the records.
     pub(super) fn listed(&self) -> Result<Self, BatchError> {
         let frames = self.body()?;
         let records = self.pieces(&frames).count();
@@ -324,7 +327,8 @@ mod tests {
                 other.base_offset()
             );
         }
-        // A gap that keeps its producer is not merged, because brokers use it to detect duplicates.
+        // An emptied batch that still has its producer fields is not merged with the next gap,
+        // because brokers need those fields to detect duplicates.
         assert_eq!(
             place(10, 1)
                 .gap_after(Some(&place(0, 1).emptied()))

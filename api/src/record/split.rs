@@ -1,7 +1,9 @@
-//! Converts a stored batch to the plain batches that readers get. The result has several batches if
-//! records are missing from the stored batch, or if the stored batch is a Kafka batch that exceeds
-//! the limits of a plain batch. A record that does not fit into an ordinary batch gets a large
-//! batch of its own.
+//! Converts a stored batch to plain batches for readers. A plain batch is uncompressed, is in
+//! Pubsub's own format, and has contiguous offsets.
+//!
+//! One stored batch becomes several plain batches if records are missing from it, or if it is a
+//! Kafka batch that exceeds the limits of a plain batch. A record that does not fit into an
+//! ordinary batch gets a large batch of its own.
 
 use super::{Batch, BatchBuilder, BatchError, FRAME_BYTES, ValueKind, kafka};
 use crate::ids::Offset;
@@ -115,7 +117,8 @@ impl Runs<'_> {
         if run.is_empty() || base_offset + u64::from(run.count()) <= self.wanted.start {
             return Ok(());
         }
-        // The producer's sequence is valid only for the whole batch.
+        // The producer's sequence number describes the whole original batch. Keep the producer
+        // fields only if this run contains all records of that batch.
         run.producer = self
             .of
             .producer()
@@ -138,7 +141,8 @@ mod tests {
     use crate::record::Thinned;
     use crate::record::kafka::{KafkaRecord, Writer};
 
-    /// Returns a stored Kafka batch at offset 100, and whether it counts as large.
+    /// Builds a Kafka batch of `count` records as it would be stored at offset 100. Also returns
+    /// whether the batch exceeds the limits of a batch in Pubsub's own format.
     fn stored(count: u32, value: &[u8]) -> (Batch, bool) {
         let mut out = Writer::new(0);
         for delta in 0..count {

@@ -97,7 +97,7 @@ fn read(bytes: Vec<u8>) -> bool {
         return false;
     };
     assert!(batch.bytes().len() <= given);
-    // Corruption may set a compression flag.
+    // The corruption may have set a compression flag, in which case decompression can fail.
     let Ok(batch) = batch.plain() else {
         return false;
     };

@@ -1,5 +1,5 @@
-//! Searching records by the timestamps that Kafka clients see. Producers choose them, so they need
-//! not rise with offsets.
+//! Searches records by the timestamps that Kafka clients see. Producers choose these timestamps, so
+//! a record at a higher offset can have an earlier timestamp.
 
 use super::{Batch, BatchError, kafka};
 use crate::ids::{LeaderEpoch, Offset};
@@ -21,7 +21,7 @@ pub struct Timestamped {
     pub offset: Offset,
     /// In milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// The epoch of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -51,7 +51,8 @@ impl TimeSearch {
         }
     }
 
-    /// Returns a search that starts over, and ignores timestamps below the one found so far.
+    /// Returns a new search over the same offsets that has no result yet. If this search has found
+    /// a record, the new search ignores timestamps below that record's timestamp.
     #[must_use]
     pub fn restarted(self) -> Self {
         Self {

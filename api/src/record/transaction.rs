@@ -11,25 +11,28 @@ use uuid::Uuid;
 const ATTRIBUTES_AT: usize = 22;
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
-/// The prefix of the producer ids under which a log tracks each Kafka producer's latest markers.
+/// The prefix of the synthetic producer ids that are used for transaction markers. A log tracks the
+/// latest markers of each Kafka producer under such an id.
 const MARKERS: u128 = 0x6b61_666b_6100_0001 << 64;
 
 /// A Kafka producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProducerEpoch {
-    /// Below 2⁶³.
+    /// The producer id, which is below 2⁶³.
     pub id: u64,
-    /// Below 2¹⁵.
+    /// The producer epoch, which is below 2¹⁵.
     pub epoch: u16,
 }
 
-/// Counts the transactions of a transactional id, and wraps around.
+/// The sequence number of a transaction among the transactions of one transactional id. The number
+/// wraps around on overflow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TransactionNumber(pub u32);
 
 impl TransactionNumber {
-    /// Returns whether this transaction began after another one of the same producer.
+    /// Returns whether this transaction began after `other`. Both transactions must belong to the
+    /// same producer.
     pub fn is_after(self, other: Self) -> bool {
         self.0.wrapping_sub(other.0).cast_signed() > 0
     }
@@ -53,8 +56,9 @@ pub struct Marker {
     pub producer: ProducerEpoch,
     /// Whether the transaction is committed rather than aborted.
     pub commits: bool,
-    /// The transaction to end. `None` ends whichever transaction is open, and is used for a
-    /// transaction that no coordinator knows.
+    /// The number of the transaction to end. With `None`, the marker ends the producer's open
+    /// transaction, whatever its number. `None` is used to end a hanging transaction, which no
+    /// coordinator knows about.
     pub number: Option<TransactionNumber>,
 }
 
@@ -102,8 +106,8 @@ impl Producer {
         self.id.as_u128() >> 64 == MARKERS >> 64
     }
 
-    /// Returns the numeric Kafka producer id, if this is a Kafka producer or the id for its
-    /// markers.
+    /// Returns the numeric Kafka producer id. Returns `None` unless `self.id` is the id of a Kafka
+    /// producer, or the synthetic id under which that producer's transaction markers are tracked.
     pub fn kafka_number(&self) -> Option<u64> {
         (self.is_kafka() || self.is_of_markers()).then(|| self.id.as_u64_pair().1)
     }

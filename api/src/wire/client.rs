@@ -17,8 +17,9 @@ pub const BROKER_HEADER: &str = "x-pubsub-broker";
 /// In a response, this header holds the id of the broker's cluster. In a request, it means that
 /// only a broker of that cluster may act on the request.
 pub const CLUSTER_ID_HEADER: &str = "x-pubsub-cluster-id";
-/// A prefix that escapes the names `.` and `..` in a URL path, because URL libraries would
-/// otherwise remove them. The prefix is a control character, which no valid name contains.
+/// The prefix that escapes the names `.` and `..` in a URL path. Without it, URL libraries would
+/// remove these names as relative path segments. The prefix is a control character, which no valid
+/// name contains.
 pub const DOT_NAME_PREFIX: &str = "%1B";
 /// Response header: the epoch of the partition's leader.
 pub const LEADER_EPOCH_HEADER: &str = "x-pubsub-leader-epoch";
@@ -36,14 +37,16 @@ pub const TOPIC_ID_HEADER: &str = "x-pubsub-topic-id";
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
 /// Request header: publish only if the log ends at this offset.
 pub const EXPECTED_OFFSET_HEADER: &str = "pubsub-expected-offset";
-/// Request header: the record key for a raw body.
+/// Request header: the record's key, for a publish whose body is the raw value of a single record.
 pub const KEY_HEADER: &str = "pubsub-key";
-/// Prefix of request headers that become headers of a raw body's record.
+/// The prefix of request headers that are stored as record headers. It applies when the request
+/// body is the raw value of a single record.
 pub const RECORD_HEADER_PREFIX: &str = "pubsub-header-";
 
 /// Response header: the partition's log end, which includes uncommitted records.
 pub const LOG_END_HEADER: &str = "x-pubsub-log-end";
-/// Response header for metadata changes: the image that contains the change, as `epoch.version`.
+/// Response header for metadata changes: the version of the cluster metadata that contains the
+/// change, as `epoch.version`.
 pub const METADATA_HEADER: &str = "x-pubsub-metadata";
 
 /// Returns the partition for a key. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then

@@ -1,5 +1,6 @@
-//! Messages between brokers and the discovery service. They are only hints, and never affect
-//! voters, liveness or placement (D1).
+//! Messages between brokers and the discovery service. These messages are only hints. They never
+//! affect which brokers are voters, which brokers count as alive, or where replicas are placed
+//! (D1).
 
 use crate::ids::{BrokerId, RunId, StorageId};
 use serde::{Deserialize, Serialize};
@@ -8,19 +9,20 @@ use uuid::Uuid;
 /// The addresses of one broker. This is the body of `POST /register`, and one entry of a
 /// [`DiscoveryMap`].
 ///
-/// Only the first four fields are required, because programs of the legacy system that preceded
-/// Pubsub send no others.
+/// Only the first four fields are required, because the legacy system that preceded Pubsub sends
+/// only those four.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscoveryEndpoint {
-    /// The broker.
+    /// The broker's id.
     pub broker_id: BrokerId,
-    /// Base URL of its client listener.
+    /// The base URL of the broker's listener for clients.
     pub api_base: String,
-    /// Host of its peer listener.
+    /// The host of the broker's listener for other brokers.
     pub election_host: String,
-    /// Port of its peer listener.
+    /// The port of the broker's listener for other brokers.
     pub election_port: u16,
-    /// Base URL of its peer listener, when it is not `http://{election_host}:{election_port}`.
+    /// The base URL of the broker's listener for other brokers, if it differs from
+    /// `http://{election_host}:{election_port}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_base: Option<String>,
     /// The id of the broker's volume.
@@ -48,15 +50,16 @@ impl DiscoveryEndpoint {
 /// The complete state of a discovery process, which it returns in responses and pushes to brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscoveryMap {
-    /// Generated at every start of the discovery process. A broker that sees an unknown value
-    /// registers again.
+    /// A random id that the discovery process generates at every start. When a broker sees a new
+    /// id, the broker registers again.
     pub instance: Uuid,
     /// Increases with every change within one `instance`.
     pub seq: u64,
-    /// Sorted by id. A missing broker may still exist, so receivers merge this list and never
-    /// remove entries.
+    /// The registered brokers, sorted by id. A broker that is missing from this list may still
+    /// exist. A receiver therefore merges the list into its own, and never removes entries.
     pub brokers: Vec<DiscoveryEndpoint>,
-    /// The founding voters of a new cluster, for brokers that have none configured.
+    /// The initial voters of a new cluster. A broker uses this list if its own configuration names
+    /// no voters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis_voters: Option<Vec<BrokerId>>,
 }

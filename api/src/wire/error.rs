@@ -1,6 +1,7 @@
 //! The problem body (RFC 9457) that carries an error of the client API.
 
-// The released bodies have fields of the type `ErrorCode`.
+// Structs in this module have fields of the deprecated type `ErrorCode`, which are part of the
+// released API.
 #![allow(deprecated)]
 
 mod code;
@@ -16,7 +17,8 @@ use std::fmt;
 /// Media type of a [`Problem`].
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-/// The prefix of a code's name in a problem's `type`.
+/// The prefix of the `type` field of an error response. The name of the error code follows the
+/// prefix.
 const TYPE_PREFIX: &str = "/docs#";
 
 /// One validation error.
@@ -171,7 +173,8 @@ impl Problem {
     }
 }
 
-// Not derived, because `code` depends on two fields.
+// `Serialize` is implemented by hand, because the serialized `code` is computed from two fields,
+// `code` and `kind`.
 impl Serialize for Problem {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;

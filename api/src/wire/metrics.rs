@@ -6,9 +6,10 @@ use std::fmt::Write;
 /// Media type of OpenMetrics, which is served to clients that request it.
 const OPEN_METRICS: &str = "application/openmetrics-text";
 
-/// Converts OpenMetrics text to the format that an `Accept` header requests, and returns it with
-/// its media type. In the older Prometheus format, a counter's `HELP` and `TYPE` lines must include
-/// the `_total` suffix, or the counter has no type and no help.
+/// Converts OpenMetrics text to the format that an `Accept` header requests, and returns the media
+/// type and the text. In the older Prometheus format, a counter's `HELP` and `TYPE` lines must
+/// include the `_total` suffix. Without the suffix, Prometheus does not associate these lines with
+/// the counter.
 pub fn negotiated(open: String, accept: &str) -> (&'static str, String) {
     if accept.contains(OPEN_METRICS) {
         return (

@@ -2,20 +2,20 @@
 
 use std::ops::Range;
 
-/// The years 2001 to 2099, in seconds since the Unix epoch. A number is assumed to have the unit
-/// that puts it in this range.
+/// The years 2001 to 2099, in seconds since the Unix epoch. To infer the unit of a timestamp, each
+/// unit is tried until the resulting time falls within this range.
 const SECONDS: Range<i128> = 978_307_200..4_102_444_800;
 
 /// The unit of a Unix timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// `date +%s`
+    /// Seconds, as printed by `date +%s`.
     Seconds,
-    /// The unit that Pubsub accepts and returns.
+    /// Milliseconds, the unit that Pubsub accepts and returns.
     Milliseconds,
-    /// Python's `time.time_ns() // 1000`
+    /// Microseconds, as returned by Python's `time.time_ns() // 1000`.
     Microseconds,
-    /// `date +%s%N`
+    /// Nanoseconds, as printed by `date +%s%N`.
     Nanoseconds,
 }
 

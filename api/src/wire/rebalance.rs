@@ -1,4 +1,4 @@
-//! Response bodies for rebalancing replicas and leaders, and for forgetting brokers.
+//! Response bodies for rebalancing replicas and leaders, and for removing brokers from the cluster.
 
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,8 @@ pub struct BrokerShare {
 }
 
 impl BrokerShare {
-    /// Returns the share of a broker that holds nothing.
+    /// Returns the entry for a broker that has no replicas, either now or after the planned
+    /// rebalance.
     pub fn empty(broker_id: BrokerId, zone: Option<String>) -> Self {
         Self {
             broker_id,

@@ -4,7 +4,7 @@ use crate::ids::{BrokerId, Offset};
 use crate::record::transaction::ProducerEpoch;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of transactions of each kind in one [`TransactionList`].
+/// The maximum length of each of the lists `transactions` and `hanging` in a [`TransactionList`].
 pub const TRANSACTIONS_LISTED_MAX: usize = 1_000;
 
 /// Response to `GET /admin/transactions`.

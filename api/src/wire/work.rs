@@ -1,4 +1,5 @@
-//! Bodies of the client API for workers that take single records.
+//! Request and response bodies of the work queue API, in which workers take and acknowledge
+//! individual records.
 
 mod jobs;
 mod settings;

@@ -89,7 +89,8 @@ impl TryFrom<f64> for Multiplier {
 }
 
 impl Serialize for Multiplier {
-    /// Writes a whole number without a fraction, as users write it.
+    /// Serializes a whole number without a decimal point, for example as `4` rather than `4.0`,
+    /// because users write it that way.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0.to_string().parse() {
             Ok(whole) => serializer.serialize_u32(whole),

@@ -18,8 +18,8 @@ const REPEATED_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// A header's name and value.
 type Header<'a> = (&'a str, Option<&'a [u8]>);
 
-/// The headers of a record, kept in Kafka's encoding. In a parsed list, an empty two-byte header
-/// would take 16 times as much memory.
+/// The headers of a record, kept in Kafka's encoding to save memory. An empty header takes two
+/// bytes in this encoding, and would take 16 times as much in a parsed list.
 #[derive(Default)]
 pub(in crate::record) struct Headers<'a> {
     count: u32,
@@ -27,7 +27,8 @@ pub(in crate::record) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Validates the end of a record, which must be a count followed by exactly that many headers.
+    /// Parses and validates the headers at the end of a record. `bytes` must consist of a count
+    /// followed by exactly that many headers.
     pub(super) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let count = u32::try_from(take_varint(&mut bytes)?).ok()?;
         let mut rest = bytes;
@@ -129,8 +130,8 @@ impl Reader {
         }
     }
 
-    /// Returns the headers of one record: first those that `order` names, in that order, then the
-    /// others.
+    /// Converts the JSON headers of one record to Kafka headers. The headers that are listed in
+    /// `order` come first, in that order, followed by all remaining headers.
     pub(in crate::record) fn read(&mut self, json: &[u8], order: &[String]) -> Headers<'static> {
         let mut all = Headers::default();
         if json.is_empty() {

@@ -5,10 +5,11 @@ use crate::record::{self, Batch, BatchError, HEADER_BYTES, crc};
 use bytes::BytesMut;
 use std::ops::RangeInclusive;
 
-/// The attributes are the first bytes that Kafka's checksum covers.
+/// The byte position of Kafka's attributes field in a stored batch. Kafka's checksum covers the
+/// bytes from this field onward.
 const ATTRIBUTES_AT: usize = HEADER_BYTES + CRC_FROM;
 const FIRST_TIMESTAMP_AT: usize = HEADER_BYTES + 27;
-/// The timestamp of a record that has none.
+/// The value with which Kafka indicates that a record has no timestamp.
 const NO_TIMESTAMP: i64 = -1;
 
 impl Batch {

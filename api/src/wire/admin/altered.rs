@@ -28,8 +28,9 @@ impl TopicAltered {
         }
     }
 
-    /// Adds the warnings for a topic that had this configuration and number of partitions before
-    /// the change. `had_grown` is true if it had already gained partitions by then.
+    /// Adds warnings about keys that now map to a different partition. `before` and `partitions`
+    /// are the topic's configuration and partition count before the change. `had_grown` is true if
+    /// partitions had already been added to the topic before this change.
     #[must_use]
     pub fn compared_with(
         mut self,
@@ -61,7 +62,8 @@ impl TopicAltered {
     }
 }
 
-// Not derived: serde cannot read maps with numeric keys inside a flattened field.
+// `Deserialize` is implemented by hand, because the derived implementation cannot read maps with
+// numeric keys inside a flattened field.
 impl<'de> Deserialize<'de> for TopicAltered {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let body = Value::deserialize(deserializer)?;

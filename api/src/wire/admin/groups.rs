@@ -1,6 +1,7 @@
 //! Request and response bodies for consumer groups.
 
-// The descriptions of the OpenAPI document link to the body by this name.
+// This import exists only for rustdoc. The doc comments below, which also generate the OpenAPI
+// document, link to the deprecated type by this name.
 #[cfg(doc)]
 #[allow(deprecated)]
 use super::GroupDetail;

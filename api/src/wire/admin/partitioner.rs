@@ -11,7 +11,7 @@ pub enum Partitioner {
     /// See [`partition_of_key`].
     #[default]
     Crc32c,
-    /// As in Kafka's Java client.
+    /// Hashes the key with MurmurHash2, as Kafka's Java client does.
     Murmur2,
 }
 

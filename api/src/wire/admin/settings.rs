@@ -7,8 +7,8 @@ use crate::topic::TopicConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Defines methods that replace one field each, because other crates cannot write a literal of a
-/// non-exhaustive struct.
+/// Defines a builder method for each listed field. Other crates need these methods because they
+/// cannot use struct literal syntax for a non-exhaustive struct.
 macro_rules! setters {
     ($($method:ident($field:ident: $type:ty);)*) => {$(
         #[doc = concat!("Replaces [`Self::", stringify!($field), "`].")]

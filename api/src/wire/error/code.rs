@@ -135,8 +135,9 @@ codes! {
     DelayedRecordNotFound = "DELAYED_RECORD_NOT_FOUND", 404, "Delayed record not found";
     /// A tenant is over its quota for a rate or for connections; `detail` names it. Retry after `Retry-After`.
     RateLimited = "RATE_LIMITED", 429, "Rate limited";
-    // RFC 4331 uses 507 for an exceeded quota. Producers would take a 403 or 409 as a guarantee
-    // that no earlier attempt stored their records.
+    // The status is 507, which RFC 4331 uses for an exceeded quota. 403 and 409 are unsuitable,
+    // because producers treat those statuses as a guarantee that no earlier attempt stored their
+    // records.
     /// A tenant has reached its quota for stored bytes or partitions; `detail` names it.
     QuotaExceeded = "QUOTA_EXCEEDED", 507, "Quota exceeded";
     /// The `Idempotency-Key` was used for a different request within the topic's window.
@@ -145,8 +146,8 @@ codes! {
 
 impl ProblemCode {
     /// Returns whether a request that failed with this code may still have taken effect. Returns
-    /// `None` if the question does not apply, because the request would change nothing anyway or is
-    /// not valid for the route.
+    /// `None` for codes where this is irrelevant: either the request would not have changed
+    /// anything, or it was not valid for its route.
     pub fn is_ambiguous(self) -> Option<bool> {
         match self {
             Self::CommitTimeout | Self::OutcomeUnknown => Some(true),
@@ -177,8 +178,9 @@ impl ProblemCode {
     }
 }
 
-// Not derived, because the derive macro does not see renames that are passed through a macro, and
-// would use the variants' names.
+// The schema is implemented by hand. The derive macro does not see the `serde(rename)` attributes
+// that `codes!` generates, so a derived schema would list the Rust variant names instead of the
+// codes.
 #[cfg(feature = "openapi")]
 impl utoipa::PartialSchema for ProblemCode {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {

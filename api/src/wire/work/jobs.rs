@@ -41,7 +41,7 @@ pub struct OpenJob {
 }
 
 impl OpenJob {
-    /// Describes a job that has no last error and is not waiting.
+    /// Describes a job that has no recorded error and no scheduled next attempt.
     pub fn new(id: JobId, state: JobState, attempts: u32) -> Self {
         Self {
             partition: id.partition,
@@ -105,7 +105,7 @@ pub struct Retried {
 }
 
 impl Retried {
-    /// Describes the result.
+    /// Creates the response to a retry request.
     pub fn new(group: String, topic: String, retried: u64) -> Self {
         Self {
             group,

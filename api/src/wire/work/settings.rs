@@ -74,8 +74,8 @@ impl WorkSettings {
         }
     }
 
-    /// Omits each setting that brokers of version 0.2.0 would reject, if the setting has its
-    /// default value.
+    /// Clears the settings that were added after version 0.2.0, if they have their default values.
+    /// Brokers of version 0.2.0 would reject a request that contains these settings.
     #[must_use]
     pub fn without_new_defaults(self) -> Self {
         let backoff = Backoff::default();
@@ -194,8 +194,8 @@ impl WorkStatus {
 }
 
 impl From<WorkStatus> for WorkSettings {
-    /// Returns the request that gives a new group these settings. It omits the defaults that older
-    /// brokers would reject.
+    /// Returns the request that gives a new group these settings. Settings that older brokers would
+    /// reject are omitted if they have their default values.
     fn from(work: WorkStatus) -> Self {
         Self {
             topic: work.topic,
