@@ -7,7 +7,7 @@ use pubsub_api::access::{GrantSpec, GrantSpecs};
 use reqwest::Method;
 
 impl Admin {
-    /// Returns all grants by name.
+    /// Returns all grants, keyed by grant name.
     ///
     /// # Errors
     /// See [`CallError`].

@@ -9,7 +9,8 @@ use reqwest::header::HeaderValue;
 use std::time::Duration;
 
 const PATH: &str = "/internal/leave";
-/// The timeout of one request. The broker queries the other brokers before it responds.
+/// The timeout of one request to the broker that is about to be stopped. It includes the time that
+/// this broker needs to query the other brokers before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connections to the broker that is about to be stopped.
@@ -42,8 +43,8 @@ impl Leaving {
     /// Fails if the broker does not respond or no longer serves clients.
     ///
     /// # Cancel safety
-    /// Once it has received the request, the broker considers itself about to be stopped for 30
-    /// seconds.
+    /// Dropping the future does not withdraw the announcement. A broker that has received the
+    /// request considers itself about to be stopped for the next 30 seconds.
     pub async fn ask(&self, request: LeaveRequest) -> Result<Advice, CallError> {
         let once = |request: Request| request.deadline(Duration::ZERO).patience(ANSWER_TIMEOUT);
         // Check the client listener first. The peer listener has its own thread, and may respond

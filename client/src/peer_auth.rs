@@ -1,11 +1,14 @@
 //! Authentication between the processes of one cluster: every request on a peer listener carries an
-//! HMAC.
+//! HMAC signature.
 //!
-//! A signature covers the method, path and body. Each is prefixed with its length, so that
-//! different requests never have the same signed bytes. The signature does not cover a timestamp.
-//! The network may repeat requests anyway, so the receiver recognizes a replayed request by its
-//! content (epochs, offsets, the receiver's id). Confidential data is also encrypted (see
-//! [`crate::peer_tls`]).
+//! A signature covers the request's method, path and body. Each of these three parts is prefixed
+//! with its length, so that different requests never have the same signed bytes.
+//!
+//! The signature does not cover a timestamp. The receiver must handle repeated requests in any
+//! case, because the network may duplicate them. It recognizes a replayed request by the request's
+//! content (epochs, offsets, the receiver's id).
+//!
+//! Confidential data is also encrypted (see [`crate::peer_tls`]).
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -14,8 +17,9 @@ use std::fmt::Write;
 /// The header that carries the signature, as lower-case hexadecimal digits.
 pub const PEER_AUTH_HEADER: &str = "x-pubsub-auth";
 
-/// The header's value if the cluster has no secret. Web pages cannot send this header, so they
-/// cannot reach a peer listener on loopback.
+/// The value of the signature header if the cluster has no secret. The header is required even
+/// then, because web pages cannot send it. A page in a browser therefore cannot call a peer
+/// listener on a loopback address.
 pub const UNSIGNED: &str = "unsigned";
 
 /// The minimum length of a cluster secret. A shorter secret might be guessed.
@@ -68,7 +72,8 @@ impl PeerSecret {
         })
     }
 
-    /// Derives a secret for one purpose. Only holders of this secret can compute it.
+    /// Derives a new secret from this secret, `purpose` and `challenge`. Only processes that know
+    /// this secret can compute the derived secret.
     pub fn derived(&self, purpose: &str, challenge: &str) -> Self {
         let derive = |key: &Hmac<Sha256>| {
             keyed(&signature(key, purpose, challenge, b"")).expect("64 digits are enough")

@@ -99,9 +99,9 @@ impl PeerTls {
         (!recently).then(|| base.replacen("http://", "https://", 1))
     }
 
-    /// Returns whether `error` shows that the process at `base` does not support this encryption,
-    /// and remembers that if so. The request has then not been sent, and the caller should send it
-    /// in plaintext to `base`.
+    /// Returns whether `error` shows that the process at `base` does not support TLS between peers.
+    /// If so, records that the process uses plaintext. In that case the request has not been sent,
+    /// and the caller should send it again to `base` in plaintext.
     pub fn unknown_to(&self, base: &str, error: &(dyn std::error::Error + 'static)) -> bool {
         let unknown = !self.0.only
             && matches!(
@@ -171,7 +171,8 @@ fn certified(seed: &[u8; 32]) -> Arc<CertifiedKey> {
     ))
 }
 
-/// Accepts the keys of the cluster and nothing else.
+/// A certificate verifier that accepts only the public keys that are derived from the cluster's
+/// secrets.
 #[derive(Debug)]
 struct Known {
     keys: Vec<CertificateDer<'static>>,

@@ -33,14 +33,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The response timeout exceeds the broker's own timeout by this much, to allow for the network and
-/// one hop between brokers.
+/// How much longer the client waits for a response than the commit timeout that it sends to the
+/// broker. The margin allows for network delay and for forwarding the request to another broker.
 const ANSWER_SLACK: Duration = Duration::from_secs(2);
 
 /// How records are published.
 #[derive(Clone, Debug)]
 pub struct ProducerConfig {
-    /// What a broker waits for before it acknowledges a publish.
+    /// The acknowledgment level, which determines when a broker acknowledges a publish.
     pub acks: Acks,
     /// The partition to publish to. If `None`, the partition is chosen by key.
     pub partition: Option<u32>,
@@ -59,9 +59,9 @@ pub struct ProducerConfig {
     /// Whether a batch producer rejects all later records once a batch has failed, so that no
     /// record overtakes the failed batch.
     pub halt_on_failure: bool,
-    /// The delay before the records can be read, up to 30 days; less than 1 ms is no delay. A delay
-    /// needs [`Acks::All`]. An idempotent producer then generates an idempotency key for each
-    /// request, if the cluster supports them.
+    /// The delay before the records can be read, up to 30 days. A value of less than 1 ms means no
+    /// delay. A delay requires [`Acks::All`]. With a delay, an idempotent producer generates an
+    /// idempotency key for each request, if the cluster supports idempotency keys.
     pub delay: Option<Duration>,
     /// How long a publish may be retried. No new attempt starts after this time. It is measured
     /// from the publish call, or for a batch from when its oldest record was accepted. It includes
@@ -74,8 +74,8 @@ pub struct ProducerConfig {
     pub batch_records_max: usize,
     /// The maximum size of a batch, in bytes. A batch can always hold one record.
     pub batch_bytes_max: usize,
-    /// The maximum size of the records that are accepted but not yet delivered, in bytes. At this
-    /// limit, sending waits.
+    /// The maximum size of the records that a batch producer has accepted but not yet delivered, in
+    /// bytes. When this limit is reached, `send` waits for free buffer space.
     pub buffer_bytes_max: u32,
 }
 
@@ -175,9 +175,11 @@ pub struct Producer {
     config: ProducerConfig,
     /// The sequence state per partition. Set only for an idempotent producer.
     lanes: Option<Arc<Lanes>>,
-    /// The due time that is sent instead of the configured delay, in milliseconds since 1970.
+    /// An absolute delivery time for delayed records, in milliseconds since 1970. If set, requests
+    /// carry this time instead of the configured delay.
     deliver_at_ms: Option<u128>,
-    /// When the cluster last rejected a generated idempotency key.
+    /// When the cluster last rejected an idempotency key that this producer generated for a delayed
+    /// publish.
     key_refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -313,7 +315,8 @@ impl Producer {
                 .send_many(Some(partition), begun, share)
                 .await
                 .map_err(|error| match error {
-                    // Some of the records were published, so "not published" would be wrong.
+                    // If records were already published to an earlier partition, the call has
+                    // partly succeeded. Report an unknown outcome instead of "not published".
                     PublishError::No(error) if done > 0 => PublishError::Unknown(error),
                     other => other,
                 })?;
@@ -333,8 +336,9 @@ impl Producer {
         if bytes > LARGE_RECORD_BYTES_MAX {
             return Err(PublishError::TooLarge { bytes });
         }
-        // If the lookup fails, send the record anyway. Either the broker checks the size, or the
-        // publish fails for the same reason.
+        // If the topic's size limit cannot be fetched, send the record anyway. If the publish
+        // reaches a broker, the broker checks the size. Otherwise the publish fails for the same
+        // reason as the request for the limit.
         let Ok(topic) = self.describe(begun).await else {
             return Ok(());
         };

@@ -1,4 +1,4 @@
-//! Balancing replicas and leaders, and forgetting brokers.
+//! Rebalancing replicas and leaders, and removing brokers from the cluster's metadata.
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
@@ -29,7 +29,8 @@ impl Admin {
             .await
     }
 
-    /// Stops the rebalance, if one is running. The moves in flight still finish.
+    /// Stops the rebalance, if one is running. Partition moves that have already started still
+    /// finish.
     ///
     /// # Errors
     /// See [`CallError`].

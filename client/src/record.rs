@@ -39,7 +39,7 @@ pub struct NewRecord {
     kafka: Option<Box<KafkaForm>>,
 }
 
-/// A record in a request.
+/// The serialized form of one record in the body of a publish request.
 #[derive(Serialize)]
 pub(crate) struct Body<'a> {
     #[serde(flatten)]
@@ -48,7 +48,7 @@ pub(crate) struct Body<'a> {
     kafka: Option<&'a KafkaForm>,
 }
 
-/// Several records in a request.
+/// The body of a publish request that contains several records.
 #[derive(Serialize)]
 pub(crate) struct Bodies<'a> {
     pub(crate) records: Vec<Body<'a>>,
@@ -75,8 +75,8 @@ impl NewRecord {
         if !value.get().contains(['\n', '\r']) {
             return Ok(Self::of(value));
         }
-        // A JSON string cannot contain a raw line break, so any whitespace around a line break is
-        // between tokens.
+        // Removing whitespace around line breaks cannot change the value. A JSON string cannot
+        // contain a raw line break, so this whitespace is always outside of strings.
         let line: String = value.get().split(['\n', '\r']).map(str::trim).collect();
         Ok(Self::of(
             RawValue::from_string(line).map_err(RecordError::NotJson)?,
@@ -164,9 +164,14 @@ impl NewRecord {
         Ok(self)
     }
 
-    /// Adds the `traceparent` and `tracestate` headers. Call it after setting the other headers.
-    /// The record is left unchanged if it already has a `traceparent`, is a copy of a Kafka record,
-    /// or would exceed the default size limit only because of the added headers.
+    /// Adds the `traceparent` and `tracestate` headers. Call this method after setting the other
+    /// headers.
+    ///
+    /// The record is left unchanged in these cases:
+    ///
+    /// - It already has a `traceparent` header.
+    /// - It is a copy of a Kafka record.
+    /// - The added headers would push its size over the default limit.
     #[must_use]
     pub fn trace_context(mut self, context: &TraceContext) -> Self {
         let added = context
@@ -194,8 +199,8 @@ impl NewRecord {
         self.kafka.is_some()
     }
 
-    /// Returns the size of the key, headers and value as brokers store them, in bytes. JSON counts
-    /// as its text, including the quotes of a string.
+    /// Returns the size of the key, headers and value as brokers store them, in bytes. The size of
+    /// a JSON value is the length of its JSON text, including the quotes around a string.
     pub fn bytes(&self) -> usize {
         let value = self.value.get();
         let value = match self.value_encoding {
@@ -218,7 +223,8 @@ impl NewRecord {
     /// [`RecordError::TooLarge`].
     pub fn check(&self) -> Result<(), RecordError> {
         let mut bytes = self.bytes();
-        // Brokers count a string without its quotes and escapes.
+        // When brokers check the size limit, they do not count the quotes and escape sequences of a
+        // JSON string value. Subtract those bytes here too.
         if bytes > RECORD_BYTES_MAX
             && self.value_encoding.is_none()
             && let Ok(text) = serde_json::from_str::<String>(self.value.get())

@@ -40,18 +40,20 @@ impl Admin {
     }
 
     /// Redrives all dead letters of a group's queue on `topic`, so that the group processes them
-    /// again. Jobs that fail again meanwhile are not included.
+    /// again. Jobs that are dead-lettered again while this call is running are not redriven a
+    /// second time.
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, or `CONFLICT` for a compacted topic; otherwise see
     /// [`CallError`]. After an error, or if the future is dropped, some jobs may already have been
-    /// redriven. Another call redrives only the rest.
+    /// redriven. Another call redrives only the remaining jobs.
     pub async fn redrive(&self, group: &str, topic: &str) -> Result<Redriven, CallError> {
         self.redrive_to_end(group, RedriveRequest::new(topic, None))
             .await
     }
 
-    /// Like [`Admin::redrive`], for any number of selected dead letters.
+    /// Like [`Admin::redrive`], but redrives only the dead letters in `selected`. There is no limit
+    /// on their number.
     ///
     /// # Errors
     /// See [`Admin::redrive`].

@@ -16,8 +16,9 @@ pub struct RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// Starts at 50 ms, waits at most 1 s, and gives up after 30 s, which exceeds an election plus
-    /// a session timeout.
+    /// Waits up to 50 ms before the first retry and up to 1 s before later retries, and gives up
+    /// after 30 s. The 30 s are longer than a controller election plus a broker session timeout, so
+    /// retries outlast a failover.
     fn default() -> Self {
         Self {
             first: Duration::from_millis(50),
@@ -49,7 +50,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Starts the clock of an operation.
+    /// Starts tracking a new operation. The policy's deadline is measured from now.
     pub fn start(policy: RetryPolicy) -> Self {
         Self {
             policy,
@@ -82,9 +83,9 @@ impl Backoff {
     /// Counts one more retry and returns how long to wait before it. Returns `None` if the retry
     /// would start after the deadline.
     ///
-    /// The wait is random within the upper half of its range, so that clients that lost the same
-    /// broker do not all retry at once. `at_least` is the delay that a broker requested
-    /// (`Retry-After`), and is honored up to the deadline.
+    /// The wait is a random duration between half of the current upper bound and the full bound.
+    /// The randomness keeps the clients of a failed broker from all retrying at once. `at_least` is
+    /// the minimum wait, which a broker requested with `Retry-After`.
     pub fn next_wait(&mut self, at_least: Duration) -> Option<Duration> {
         let ceiling = self.policy.ceiling(self.retries);
         let wait = rand::random_range(ceiling / 2..=ceiling).max(at_least);

@@ -1,4 +1,5 @@
-//! The spans of producers and workers. Without the feature `opentelemetry`, they do nothing.
+//! OpenTelemetry tracing spans for producers and workers. Without the cargo feature
+//! `opentelemetry`, the spans do nothing.
 
 #[cfg(not(feature = "opentelemetry"))]
 mod disabled;

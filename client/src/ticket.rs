@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub const TICKET_PREFIX: &str = "pstt_";
 /// The maximum lifetime of a ticket.
 pub const TICKET_LIFE_MAX: Duration = Duration::from_secs(12 * 3_600);
-/// The method name in a ticket's signature. No request uses it, so a request's signature cannot
-/// pass as a ticket's.
+/// The string that is signed in place of an HTTP method in a ticket's signature. No request uses
+/// this method, so the signature of a request is never valid for a ticket.
 const METHOD: &str = "TICKET";
 
 /// The contents of a ticket.
@@ -51,7 +51,7 @@ impl Claims {
         }
     }
 
-    /// Returns the ticket with these claims.
+    /// Signs these claims with the cluster secret, and returns the resulting ticket.
     pub fn sign(&self, secret: &PeerSecret) -> String {
         let text = URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("names and numbers"));
         let signature = secret.sign(METHOD, "", text.as_bytes());
@@ -107,7 +107,8 @@ mod tests {
         for at in TICKET_PREFIX.len()..ticket.len() {
             let mut changed = ticket.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
-            // A change that only alters the case of a hexadecimal digit leaves the ticket valid.
+            // The signature's hexadecimal digits are case-insensitive, so a change of case may
+            // leave the ticket valid. Any other change must invalidate the ticket.
             let changed = String::from_utf8(changed).unwrap();
             assert!(
                 changed.eq_ignore_ascii_case(&ticket) || read(&secret, &changed).is_none(),

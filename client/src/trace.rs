@@ -35,7 +35,8 @@ impl TraceContext {
             .filter(is_usable)
             .map(str::to_owned);
         let valid = Some(traceparent.trim()).filter(|text| is_traceparent(text))?;
-        // A later version must be downgraded to the supported version before it is propagated.
+        // Only version 00 of `traceparent` is supported. Rewrite a value of a later version as
+        // version 00 before propagating it.
         Some(Self {
             parent: format!("00{}", valid.get(2..TRACEPARENT_BYTES)?),
             state,

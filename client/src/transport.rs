@@ -2,13 +2,13 @@
 //! and classifies the outcome.
 //!
 //! An attempt goes to the broker that responded last. If that broker is unreachable or unavailable,
-//! the next one is tried immediately. The client backs off only after it has tried every broker
+//! the next broker is tried immediately. The client backs off only after it has tried every broker
 //! (see [`crate::retry`]). An attempt has an unknown outcome if the connection broke after the
-//! request was sent, or if a broker reports so. Such an attempt is retried only if the request is
-//! [`Effect::Repeatable`].
+//! request was sent, or if the broker reports the outcome as unknown. Such an attempt is retried
+//! only if the request is [`Effect::Repeatable`].
 //!
-//! Addresses that brokers report are used only while they lead to the same cluster as the addresses
-//! that the user gave.
+//! The client also discovers addresses from brokers. It uses a discovered address only while the
+//! broker at that address belongs to the same cluster as the brokers that the user configured.
 
 mod answer;
 mod cluster;
@@ -56,7 +56,8 @@ pub struct TransportConfig {
     pub ca_pem: Vec<Vec<u8>>,
     /// The credentials that authenticate the client. By default they come from the environment.
     pub credentials: Credentials,
-    /// Whether to disable the fallback to plaintext for brokers that are verified with the cluster
+    /// Whether to require TLS when the client authenticates with the cluster secret. If `false`,
+    /// such a client falls back to plaintext for brokers that do not support TLS based on that
     /// secret.
     pub encrypted_only: bool,
     /// A callback for showing connection problems to the user. It is called within a second if no
@@ -192,7 +193,8 @@ pub enum ConnectError {
     Http(#[source] reqwest::Error),
 }
 
-/// Sends requests to a set of brokers. Cloning is cheap, and clones share what they learn.
+/// Sends requests to a set of brokers. Cloning is cheap, and clones share their information about
+/// the brokers, such as discovered addresses.
 #[derive(Clone, Debug)]
 pub struct Transport {
     connections: Connections,
@@ -208,8 +210,8 @@ pub struct Transport {
     told: Arc<Told>,
 }
 
-/// One transport's list of brokers, and the version of the shared `Cluster` list that it was last
-/// updated from.
+/// One transport's list of brokers. `version` is the version of the shared address list in
+/// `Cluster` from which this list was last updated.
 #[derive(Clone, Debug)]
 struct Book {
     brokers: BrokerBook,
@@ -220,7 +222,7 @@ struct Book {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     One,
-    /// The given brokers, and those that were discovered so far.
+    /// The brokers that the user configured, and the brokers that have been discovered so far.
     Known,
     /// Like `Known`, but the transport also refreshes the list of brokers.
     Discovers,
@@ -326,8 +328,8 @@ impl Transport {
         self.with_book(|book| book.urls())
     }
 
-    /// Adds addresses that a broker reported, and skips invalid ones. They are used only if they
-    /// lead to the same cluster.
+    /// Adds broker addresses that a broker reported, and skips invalid ones. An added address is
+    /// used only if the broker at that address belongs to this client's cluster.
     pub fn learn<S: AsRef<str>>(&self, urls: impl IntoIterator<Item = S>) {
         let urls: Vec<String> = urls
             .into_iter()
@@ -357,10 +359,11 @@ impl Transport {
         self.with_book(|book| book.failed(url, Instant::now()));
     }
 
-    /// Like [`Transport::avoid`], but also pauses, because there may be no other broker.
+    /// Like [`Transport::avoid`], but also sleeps briefly. If `url` is the only broker, the next
+    /// attempt goes there again, and the sleep prevents a busy loop.
     ///
     /// # Cancel safety
-    /// Dropping the future only cancels the pause.
+    /// Dropping the future only cancels the sleep.
     pub(crate) async fn pass_over(&self, url: &str) {
         self.avoid(url);
         tokio::time::sleep(self.config.retry.first).await;
@@ -414,8 +417,9 @@ impl Transport {
         let mut tries = 0_u32;
         let mut unknown_tries = 0_u32;
         let mut round = 0_usize;
-        // The rejection from the last broker that was reached, if another broker might accept the
-        // request.
+        // Holds the most recent rejection that applies only to the broker that returned it, so that
+        // another broker might still accept the request. If the retries run out, this rejection is
+        // returned to the caller.
         let mut refusal = None;
         let mut last = String::new();
         loop {
@@ -447,7 +451,8 @@ impl Transport {
                         request_id,
                     });
                 }
-                // A read changes nothing, so its outcome cannot be ambiguous.
+                // A GET request changes nothing, so it can be retried and is not counted as an
+                // attempt with an unknown outcome.
                 Verdict::Unknown if request.method == Method::GET => {}
                 Verdict::Unknown if request.effect == Effect::Once => {
                     return Err(CallError::Unknown {
@@ -490,9 +495,12 @@ impl Transport {
         }
     }
 
-    /// Updates the failure that will be reported. An unreachable discovered address does not
-    /// replace an earlier failure. If the cluster is behind a tunnel, all discovered addresses are
-    /// unreachable, and those errors would hide the real cause.
+    /// Stores the failure's message in `last`, which is reported to the caller if all attempts
+    /// fail.
+    ///
+    /// A failure to connect to a discovered address does not overwrite an earlier message. If the
+    /// client reaches the cluster through a tunnel, all discovered addresses are unreachable, and
+    /// their connection errors would hide the real cause.
     fn note_failure(&self, last: &mut String, broker: &str, failure: &Failure) {
         let is_noise = matches!(failure.verdict, Verdict::Unreached)
             && self.with_cluster(|cluster| cluster.is_learned(broker));
@@ -533,7 +541,8 @@ impl Transport {
         Err(self.rejected(broker, status, problem_of(status, &headers, &body)))
     }
 
-    /// Classifies an error response, and follows its leader hint.
+    /// Classifies an error response. If the response names the partition's leader, the next attempt
+    /// is directed to that broker.
     fn rejected(&self, broker: &str, status: StatusCode, mut problem: Problem) -> Failure {
         if problem.code() == ProblemCode::NotLeader
             && let Some(leader) = problem

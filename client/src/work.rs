@@ -33,8 +33,9 @@ use reqwest::Method;
 use run::Run;
 use std::time::Duration;
 
-/// How much longer the response timeout is than the wait for records. If the client disconnects
-/// anyway, the broker releases the records that it had reserved for the request.
+/// The margin that is added to a long-poll's wait time to get the client's response timeout. If the
+/// client times out despite this margin and disconnects, the broker releases the records that it
+/// had reserved for the request.
 const ANSWER_SLACK: Duration = Duration::from_secs(5);
 
 /// Why a worker failed.
@@ -48,7 +49,8 @@ pub enum WorkError {
     Call(#[from] CallError),
 }
 
-/// The outcomes of records, each identified by the receipt that came with it.
+/// The processing outcomes that a worker reports to the broker. Each list holds receipts. A receipt
+/// is the string that identifies one delivery of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts {
     /// Records that were processed successfully and are acknowledged.
@@ -127,16 +129,17 @@ impl Worker {
         }
     }
 
-    /// Takes up to `records_max` records that no other worker of the group holds, and reports the
-    /// outcomes of earlier records.
+    /// Takes up to `records_max` records that no other worker of the group holds. The same request
+    /// reports `verdicts`, the outcomes of earlier records.
     ///
     /// Waits at most [`WorkConfig::wait`] for a record. Records with the same key are delivered one
-    /// at a time. A record whose previous worker timed out is delivered alone. [`Taken::refused`]
-    /// lists the receipts in `verdicts` that had expired.
+    /// at a time. If a record's previous delivery timed out, the response contains only that
+    /// record. [`Taken::refused`] lists the receipts in `verdicts` that had expired.
     ///
     /// # Errors
-    /// `CONFLICT` if members of the group consume the topic in order; otherwise see [`CallError`].
-    /// It is then unknown whether the verdicts were applied. Sending them again is harmless.
+    /// `CONFLICT` if the group has ordinary (non-queue) consumers on the topic; otherwise see
+    /// [`CallError`]. After an error, it is unknown whether the verdicts were applied. Sending them
+    /// again is harmless.
     ///
     /// # Cancel safety
     /// Records that arrive after the future is dropped are released, or are redelivered when their
@@ -226,8 +229,8 @@ impl Worker {
     /// Returning `Ok` acknowledges the record. Returning [`Failed`] redelivers or dead-letters it.
     /// While the handler runs, the record is reserved for this worker for up to
     /// [`WorkConfig::work_max`]. When `stop` completes, the worker waits for running handlers and
-    /// releases the records that it has not started. Once any broker has responded, the worker
-    /// waits out broker outages.
+    /// releases the records that it has not started. After the first response from any broker, the
+    /// worker keeps retrying during broker outages instead of failing.
     ///
     /// A handler that panics fails only its record, with the panic's message as the reason.
     /// [`Worker::with_grace_period`] limits the wait for running handlers.
@@ -236,8 +239,9 @@ impl Worker {
     /// should spawn their own tasks.
     ///
     /// # Errors
-    /// Fails if no broker responds at startup, or if a broker rejects a request because the topic
-    /// does not exist or members of the group consume it in order. Running handlers finish first.
+    /// Fails if no broker responds at startup, or if a broker rejects a request. A broker rejects
+    /// the request if the topic does not exist, or if the group has ordinary (non-queue) consumers
+    /// on the topic. Running handlers finish before the error is returned.
     ///
     /// # Cancel safety
     /// Dropping the future drops running handlers. Their records are redelivered after the group's

@@ -866,8 +866,8 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
     let counted_joins = Arc::clone(&joins);
     let subscribe = move || {
         counted_joins.fetch_add(1, Ordering::SeqCst);
-        // Nothing was committed, so a coordinator that lost the member would restart it at
-        // offset 0.
+        // Report that the group has no committed offset. A consumer that rejoins after losing its
+        // membership is therefore told to start at offset 0.
         async {
             Json(json!({
                 "topic": "t", "start_offset": 0, "committed": -1, "replica_id": 1, "session_timeout_ms": 10_000,
@@ -936,9 +936,11 @@ struct Group {
     session_ms: u64,
     /// The number of requests that only renewed a session.
     heartbeats: usize,
-    /// The instance that currently holds the consumer id. `None` for a consumer without a group.
+    /// The instance id of the consumer that currently holds the consumer id. `None` for a consumer
+    /// without a group.
     instance: Option<String>,
-    /// The number of requests from a replaced instance.
+    /// The number of requests from a consumer instance whose consumer id had been taken over by
+    /// another instance.
     former: usize,
 }
 
@@ -994,7 +996,8 @@ fn taken_over() -> Response {
     })
 }
 
-/// A broker whose partitions all have the records of one log.
+/// Returns a fake broker that coordinates `group`. Every partition of its topic serves the same
+/// records, which come from `log`.
 fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
     let [joined, committed, polled, looked] = std::array::from_fn(|_| Arc::clone(group));
     let subscribe = move |Json(body): Json<Value>| async move {
@@ -1066,7 +1069,8 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
                 return problem(Problem::of(ProblemCode::Unavailable, ""));
             }
             if query["from"].starts_with("timestamp:") {
-                // `read` starts one record before the requested offset.
+                // Add 1 because the `read` helper starts one record before the requested offset.
+                // The response then starts at `group.since`.
                 query.insert("from_offset".to_owned(), (group.since + 1).to_string());
             }
         }
@@ -1607,8 +1611,9 @@ async fn a_deletion_whose_answer_was_lost_is_not_sent_again() {
     assert_eq!(requests.load(Ordering::SeqCst), 2);
 }
 
-/// A broker that reports its cluster only in `/metadata` and lists `peer`. It counts all other
-/// requests, and rejects them if `busy` is set.
+/// Returns a fake broker that behaves like a release before 0.3.0: it reports its cluster id only
+/// in `/metadata`. Its broker list contains `peer`. It counts the requests to all other routes, and
+/// rejects those requests if `busy` is set.
 fn older_broker(cluster: u128, peer: &str, busy: bool) -> (Router, Arc<AtomicUsize>) {
     let (router, count) = counted(move || match busy {
         true => problem(Problem::of(

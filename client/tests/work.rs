@@ -22,7 +22,7 @@ use tokio::sync::{Barrier, Notify, Semaphore};
 /// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The records to deliver to a group, and the requests that its workers sent.
+/// The state of a fake work queue: the records to deliver, and the requests that workers have sent.
 #[derive(Clone, Default)]
 struct Queue {
     /// The records to deliver, as offset and attempt number.
@@ -281,8 +281,8 @@ async fn a_handler_that_takes_longer_than_it_may_lets_others_have_the_record() {
         })
         .await;
     let handler = async |_| {
-        // Renewals are due after 100 ms and 200 ms, and `work_max` should prevent a third. Sleep
-        // past the time of that third renewal.
+        // The worker renews the record's reservation after 100 ms and 200 ms. `work_max` should
+        // prevent a third renewal. Sleep long enough that a wrong third renewal would be sent.
         tokio::time::sleep(Duration::from_millis(500)).await;
         Ok(())
     };
@@ -392,7 +392,8 @@ async fn a_worker_goes_on_after_an_outage_and_forgets_nothing() {
     let queue = Queue::of(0..2);
     let worker = queue.worker(until_empty()).await;
     let handler = async |_| {
-        // More failures than one request can retry within its deadline.
+        // Simulate an outage that fails 30 attempts. That is more than the retries of a single
+        // request can use up before the request's deadline.
         queue.outage.store(30, Ordering::SeqCst);
         Ok(())
     };

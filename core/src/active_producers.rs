@@ -23,7 +23,8 @@ pub struct ActiveProducer {
 }
 
 impl ActiveProducer {
-    /// Combines the last batch and the last marker of each producer with the open transactions.
+    /// Returns one entry per Kafka producer. The entries are built from `last_batches`, which holds
+    /// each producer's last batch and last transaction marker, and from the `open` transactions.
     pub fn all(
         mut last_batches: Vec<ProducerBatch>,
         open: impl Iterator<Item = (ProducerEpoch, Offset)>,

@@ -1,9 +1,10 @@
 //! A producer that collects records into batches. A batch holds the records that accumulate while
 //! the previous batch is in flight.
 //!
-//! A lane is either one partition, or all records whose partition the broker chooses. The records
-//! of a lane are sent in order, one batch at a time. Otherwise a batch could overtake another and
-//! reorder records, and a failed batch could not be retried in its original position.
+//! Records wait in queues that are called lanes. Each partition has one lane, and one more lane
+//! holds the records whose partition the broker chooses. The records of a lane are sent in order,
+//! one batch at a time. With several batches in flight, one batch could overtake another, and a
+//! failed batch could not be retried in its original position.
 
 use super::lanes::Lanes;
 use super::{Delivery, Producer, PublishError};
@@ -19,10 +20,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-/// The maximum number of batches in flight, across all lanes.
+/// The maximum number of batches in flight, across all partitions.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
 
-/// A partition, or `None` if the broker chooses the partition.
+/// Identifies a lane, which is a queue of records that are sent in order. The value is the records'
+/// partition, or `None` if the broker chooses the partition.
 type LaneId = Option<u32>;
 
 struct Item {
@@ -149,11 +151,12 @@ struct Collector {
     lanes: BTreeMap<LaneId, Lane>,
     in_flight: JoinSet<(LaneId, bool)>,
     halted: bool,
-    /// The partition to which an idempotent producer currently assigns records without a key.
-    /// Another partition is chosen once this one's next batch is sent, or if this one already has a
-    /// batch in flight.
+    /// The partition to which an idempotent producer currently assigns records without a key. The
+    /// producer switches to another partition when it sends a batch to the current partition, or
+    /// finds that the current partition already has a batch in flight.
     keyless: LaneId,
-    /// Records, in order, whose lane cannot be determined until the partition count is known.
+    /// The records that cannot be assigned to a partition until the topic's partition count is
+    /// known, in arrival order.
     unplaced: Vec<Item>,
     /// The request for the partition count. At most one is in flight.
     lookup: JoinSet<Result<u32, PublishError>>,
@@ -197,14 +200,15 @@ impl Collector {
         }
     }
 
-    /// Adds a record to its lane. An idempotent producer chooses the partition itself, and may
-    /// first have to fetch the partition count.
+    /// Adds a record to its lane (the queue for its partition). An idempotent producer chooses the
+    /// partition itself, and may first have to fetch the partition count.
     fn take(&mut self, item: Item) {
         let lane = item.lane.or(self.producer.config.partition);
         let (None, Some(lanes)) = (lane, &self.producer.lanes) else {
             return self.enqueue(lane, item);
         };
-        // A record must not overtake the records that are already waiting.
+        // While earlier records wait in `unplaced`, treat the partition count as unknown. The new
+        // record then waits behind them and cannot overtake them.
         let known = lanes.partitions().filter(|_| self.unplaced.is_empty());
         if known.is_none_or(|known| known.is_old) && self.lookup.is_empty() {
             let producer = self.producer.clone();
@@ -237,9 +241,9 @@ impl Collector {
             .into_iter()
             .chain(turns)
             .find(|partition| busy_since(partition).is_none());
-        // If all partitions are busy, choose the one whose batch was sent last. A batch that was
-        // sent long ago may be for a leaderless partition, and records queued behind it would miss
-        // their deadline.
+        // If every partition has a batch in flight, choose the partition whose batch was sent most
+        // recently. A partition whose batch has been in flight for long may have no leader, and
+        // records queued for that partition would miss their deadline.
         free.or_else(|| (0..partitions).max_by_key(busy_since))
             .unwrap_or_default()
     }
@@ -248,12 +252,13 @@ impl Collector {
         self.lanes.entry(lane).or_default().waiting.push_back(item);
     }
 
-    /// Assigns the records that were waiting for the partition count to their lanes, or fails them
-    /// all if the lookup failed.
+    /// Handles the result of fetching the partition count. On success, queues each record that was
+    /// waiting for the count for its partition. On failure, fails all of those records.
     fn learned(&mut self, learned: Result<u32, PublishError>) {
         let waited = std::mem::take(&mut self.unplaced);
         match learned {
             Ok(_) => waited.into_iter().for_each(|item| self.take(item)),
+            // Only a refresh of the cached partition count failed, and no record is waiting for it.
             // Keep using the stale count.
             Err(_) if waited.is_empty() => {}
             Err(error) => {
@@ -306,8 +311,8 @@ impl Collector {
                 next_due = Some(next_due.map_or(due, |earliest: Instant| earliest.min(due)));
             }
         }
-        // Send the longest-waiting lane first. In id order, the last partitions would starve while
-        // the first ones are busy.
+        // Send first from the queue whose oldest record has waited longest. If queues were served
+        // in partition order, busy low-numbered partitions could starve the high-numbered ones.
         ready.sort_unstable();
         for (_, id) in ready.into_iter().take(free) {
             self.send_batch(id, now);
@@ -338,13 +343,15 @@ impl Collector {
     }
 }
 
-/// Takes the oldest items up to both limits, but always at least one.
+/// Removes and returns the oldest items, up to `records_max` items and `bytes_max` bytes. The first
+/// item is returned even if it exceeds a limit.
 fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> Vec<Item> {
     let mut bytes = 0;
     let mut count = 0;
     for item in waiting.iter().take(records_max.max(1)) {
         bytes += item.record.bytes();
-        // Brokers do not store copies of Kafka records in the same batch as other records.
+        // End the batch where the record format changes. Brokers do not store records that were
+        // copied from Kafka in the same batch as other records.
         let is_same_kind = item.record.has_kafka_form() == waiting[0].record.has_kafka_form();
         // A large record is sent alone, because together with others it could exceed the maximum
         // batch size.

@@ -1,5 +1,5 @@
-//! Publishing with an idempotency key, which makes a repeat harmless even if another process sends
-//! it.
+//! Publishing with an idempotency key. A repeated publish with the same key creates no duplicates,
+//! even if a different process sends it.
 
 use super::{Delivery, Producer, PublishError};
 use crate::record::{Bodies, NewRecord};
@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// After a cluster has rejected a generated key, delayed publishes are sent without a key for this
-/// long.
+/// How long delayed publishes are sent without an idempotency key after the cluster has rejected a
+/// generated key as unsupported.
 const UPGRADE_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Identifies one publish within its topic. It consists of 1 to 255 visible ASCII characters.
@@ -94,8 +94,8 @@ impl Producer {
         for record in records {
             self.check(record, begun).await?;
         }
-        // The broker chooses the partitions, so that they are the same for every sender of the
-        // request.
+        // Let the broker choose the partitions. The records then map to the same partitions no
+        // matter which producer sends or repeats the request.
         let request = Self {
             lanes: None,
             ..self.clone()
@@ -151,8 +151,9 @@ impl Producer {
         key: &IdempotencyKey,
         begun: Instant,
     ) -> Result<Answer, CallError> {
-        // Add the `dedup` parameter so that an older broker rejects the request. Such a broker
-        // would silently ignore the header.
+        // An older broker that does not support idempotency keys would silently ignore the header.
+        // Add the `dedup` query parameter as well, because such a broker rejects a request with
+        // that parameter.
         let request = request
             .header(IDEMPOTENCY_KEY_HEADER, key.0.clone())
             .query("dedup", true);
@@ -164,8 +165,8 @@ impl Producer {
                     .deadline(self.left(begun)),
             )
             .await?;
-        // Report no attempts with an unknown outcome, because the idempotency key prevents them
-        // from creating duplicates.
+        // Reset the count of attempts with an unknown outcome, so that the caller is not warned
+        // about possible duplicates. The idempotency key prevents those attempts from creating any.
         Ok(Answer {
             unknown_tries: 0,
             ..answer
@@ -173,8 +174,8 @@ impl Producer {
     }
 }
 
-/// Returns whether a publish was rejected by a 0.2.0 broker, or by a cluster that is not fully
-/// upgraded.
+/// Returns whether `problem` shows that idempotency keys are not supported, because the broker runs
+/// release 0.2.0 or the cluster is not fully upgraded.
 fn lacks_deduplication(problem: &Problem) -> bool {
     let names_parameter = matches!(&problem.detail, Detail::Fields(fields) if fields.iter().any(|field| field.loc == ["query", "dedup"]));
     names_parameter || problem.code() == ProblemCode::Unsupported

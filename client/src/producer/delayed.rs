@@ -11,9 +11,10 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Due {
-    /// This long after they are stored, but at least 1 ms.
+    /// The records become readable this long after they are stored. The minimum is 1 ms.
     After(Duration),
-    /// At this time, or immediately if it has passed. Brokers before 0.3.0 reject this variant.
+    /// The records become readable at this time, or immediately if the time has passed. Brokers
+    /// before 0.3.0 reject this variant.
     At(SystemTime),
 }
 

@@ -56,7 +56,8 @@ impl Lane {
                 },
             };
         }
-        // Stays set until the outcome is recorded, which never happens if the caller is cancelled.
+        // The flag stays set until `stored` or `refused` records the outcome. If the caller is
+        // cancelled before that, the next call sees the flag and starts a new epoch.
         self.uncertain = true;
         self.next
     }
@@ -81,7 +82,7 @@ pub(super) struct Known {
     pub(super) is_old: bool,
 }
 
-/// The lanes of one producer, for all partitions of its topic.
+/// The sequence state of one idempotent producer, for all partitions of its topic.
 #[derive(Debug)]
 pub(super) struct Lanes {
     id: Uuid,
@@ -103,10 +104,10 @@ impl Lanes {
         }
     }
 
-    /// Waits for exclusive access to a partition's lane.
+    /// Waits for exclusive access to the producer's sequence state for a partition.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(super) async fn lane(&self, partition: u32) -> OwnedMutexGuard<Lane> {
         let lane = {
             let mut lanes = self
@@ -119,9 +120,10 @@ impl Lanes {
         lane.lock_owned().await
     }
 
-    /// Returns the topic's cached partition count, if any. A stale count is reported as stale to
-    /// only one caller, which must refresh it. The other callers keep using the stale count
-    /// meanwhile. If the refresh fails, all callers keep using it.
+    /// Returns the topic's cached partition count, if any. When the count has expired, only one
+    /// caller sees `is_old` set, and that caller must refresh the count. The other callers keep
+    /// using the expired count meanwhile. If the refresh fails, all callers keep using the expired
+    /// count.
     pub(super) fn partitions(&self) -> Option<Known> {
         let mut known = self
             .partitions
@@ -147,7 +149,8 @@ impl Lanes {
             partitions.map(|partitions| (partitions, Instant::now()));
     }
 
-    /// Returns the topic's partitioner, as far as it is known.
+    /// Returns the topic's cached partitioner, or the default partitioner if the topic's settings
+    /// have not been fetched yet.
     pub(super) fn partitioner(&self) -> Partitioner {
         *self
             .partitioner

@@ -1,4 +1,5 @@
-//! The interface of the `enabled` module, without tracing.
+//! A no-op implementation of `Span`, used without the `opentelemetry` feature. It has the same
+//! interface as the `enabled` module.
 
 use crate::record::NewRecord;
 use pubsub_api::wire::work::TakenRecord;

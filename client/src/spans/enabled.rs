@@ -17,12 +17,14 @@ use std::fmt::Display;
 /// The SDK's default limit of links per span.
 const LINKS_MAX: usize = 128;
 
-/// A span that ends when it is dropped, even if a task that it started still holds its context.
+/// A tracing span that ends when this value is dropped, even if a spawned task still holds the
+/// span's context.
 pub(crate) struct Span(Context);
 
 impl Span {
-    /// Starts the span of a publish, and returns the records with the span's context added. Records
-    /// that already have a context keep it, and the span links to them.
+    /// Starts the span of a publish, and returns the records with the span's trace context added to
+    /// their headers. A record that already has a trace context keeps it, and the new span gets a
+    /// link to that context.
     pub(crate) fn send<'a>(topic: &str, records: &'a [NewRecord]) -> (Self, Cow<'a, [NewRecord]>) {
         let own = records.iter().take(LINKS_MAX).filter_map(own_context);
         let links: Vec<Link> = own.map(Link::with_context).collect();
@@ -51,8 +53,9 @@ impl Span {
         (span, records)
     }
 
-    /// Gives a record that will be sent in a batch its own span, because a batch mixes the records
-    /// of many traces.
+    /// Creates a separate span for a record that will be sent in a batch, and adds the span's
+    /// context to the record. One span for the whole batch would not work, because the records of a
+    /// batch belong to many different traces.
     pub(crate) fn create(topic: &str, record: NewRecord) -> NewRecord {
         if own_context(&record).is_some() {
             return record;
@@ -68,8 +71,8 @@ impl Span {
         }
     }
 
-    /// Starts the span of one attempt. The span continues the record's trace, and links to the
-    /// record's context and to the worker's current span.
+    /// Starts the span for one attempt of a worker to process a record. The span continues the
+    /// record's trace, and links to the record's context and to the worker's current span.
     pub(crate) fn process(topic: &str, group: &str, taken: &TakenRecord) -> Self {
         let TakenRecord {
             record, attempt, ..
@@ -121,7 +124,8 @@ impl Span {
         )
     }
 
-    /// Returns `None` if the application has no tracer provider and no current span.
+    /// Returns this span's W3C trace context, or `None` if the application has no tracer provider
+    /// and no current span.
     fn trace_context(&self) -> Option<TraceContext> {
         let span = self.0.span();
         let context = Some(span.span_context()).filter(|context| context.is_valid())?;

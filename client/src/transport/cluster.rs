@@ -1,17 +1,19 @@
-//! Tracks which cluster a client belongs to, and which addresses are known to lead to it. The
-//! module is pure: time is an argument.
+//! Tracks which cluster a client uses, and which addresses are known to belong to that cluster. The
+//! module reads no clock: callers pass in the time.
 //!
-//! An address is either given by the user or learned from a broker. Given addresses define the
-//! cluster. A learned address may lead anywhere, for example when the cluster is behind a tunnel,
-//! so it is verified before it is used.
+//! An address is either *given* (configured by the user) or *learned* (reported by a broker). The
+//! given addresses define the cluster. A learned address may reach an unrelated server, for example
+//! when the client connects to the cluster through a tunnel. A learned address is therefore
+//! verified before it is used.
 
 use crate::brokers::BROKERS_MAX;
 use pubsub_api::ids::ClusterId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long an idle address of a broker before 0.3.0 stays verified. Those brokers do not check the
-/// cluster id of a request, so the client must verify their addresses again.
+/// How long the client trusts that an idle address still belongs to its cluster, if the broker
+/// there is older than 0.3.0. Such brokers do not check the cluster id of a request, so the client
+/// must verify the address again after this time.
 const VERIFIED_FOR: Duration = Duration::from_secs(5);
 /// How often the list of brokers is fetched, because brokers are added and replaced.
 const DISCOVER_EVERY: Duration = Duration::from_secs(300);
@@ -21,30 +23,35 @@ const DISCOVER_OLDER_EVERY: Duration = Duration::from_secs(30);
 /// The delay after a failure to fetch the list of brokers.
 const DISCOVER_RETRY: Duration = Duration::from_secs(10);
 
-/// The cluster that a broker reports; `None` for a server that reports none.
+/// The cluster id that a broker reports, or `None` if the server reports no id.
 pub(super) type Identity = Option<ClusterId>;
 
 /// What must happen before a request is sent to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// Nothing: the user gave the address.
+    /// The user configured the address, so it needs no verification.
     Given,
-    /// The request must name this cluster.
+    /// The address has been verified to belong to this cluster. Requests to it must carry the
+    /// cluster's id.
     Verified(Identity),
-    /// The address must first report this cluster.
+    /// Before the address is used, the client must check that the broker there reports this cluster
+    /// id.
     Unverified(Identity),
-    /// The address cannot be used: there is no cluster id to compare with.
+    /// The address cannot be verified or used yet, because the client does not know the id of its
+    /// own cluster.
     Unknown,
 }
 
-/// Shared by a client and all of its producers, consumers and workers.
+/// The cluster's id and broker addresses. This state is shared by a client and all of its
+/// producers, consumers and workers.
 #[derive(Debug)]
 pub(super) struct Cluster {
     given: Vec<String>,
-    /// The cluster's identity. `None` until a given address has reported it.
+    /// The cluster's identity. `None` until a broker at one of the user-configured addresses has
+    /// reported it.
     identity: Option<Identity>,
     learned: Vec<Learned>,
-    /// Changes whenever the list of learned addresses does.
+    /// A counter that is incremented whenever the `learned` list changes.
     version: u64,
     discover_at: Option<Instant>,
 }
@@ -58,9 +65,11 @@ struct Learned {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
     None,
-    /// The address led to another cluster, and a warning about it has been issued.
+    /// The broker at the address belongs to a different cluster, and a warning about this has been
+    /// issued.
     Foreign,
-    /// The broker rejects requests for other clusters.
+    /// The broker checks the cluster id of each request, and rejects requests that are meant for a
+    /// different cluster.
     Enforced,
     /// The broker belongs to this cluster, but is too old to check the cluster id of requests. It
     /// last responded at this time.
@@ -108,7 +117,7 @@ impl Cluster {
         &self.given
     }
 
-    /// Returns all addresses, the given ones first.
+    /// Returns all addresses, starting with those that the user configured.
     pub(super) fn urls(&self) -> Vec<String> {
         self.given
             .iter()
@@ -159,8 +168,9 @@ impl Cluster {
         }
     }
 
-    /// Adopts the identity that a given address reports. Returns the previous identity if it was
-    /// replaced.
+    /// Sets the cluster's identity to the one that a broker at a user-configured address reported.
+    /// If this replaces a different identity, discards all learned addresses and returns the
+    /// previous identity.
     pub(super) fn adopt(&mut self, identity: Identity) -> Option<Identity> {
         let replaced = self
             .identity
@@ -172,8 +182,8 @@ impl Cluster {
         Some(replaced)
     }
 
-    /// Records that a learned address responded as a broker of `identity`. `enforced` is true if
-    /// the broker checks the cluster id of requests.
+    /// Records that the broker at the discovered address `url` belongs to the cluster `identity`.
+    /// `enforced` is true if the broker checks the cluster id of requests.
     pub(super) fn verified(&mut self, url: &str, identity: Identity, enforced: bool, now: Instant) {
         if self.identity == Some(identity) {
             self.set(
@@ -187,8 +197,9 @@ impl Cluster {
         }
     }
 
-    /// Records a response without a cluster id. For a broker before 0.3.0, which never sends the
-    /// id, this renews the verification. For a newer broker, it invalidates the verification.
+    /// Records that a response from `url` had no cluster id. Brokers before 0.3.0 never send the
+    /// id, so the address of such a broker stays verified. Newer brokers do send the id, so the
+    /// address of a newer broker must be verified again.
     pub(super) fn responded_without_id(&mut self, url: &str, now: Instant) {
         let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else {
             return;
@@ -200,8 +211,8 @@ impl Cluster {
         };
     }
 
-    /// Records that a learned address leads to another cluster. Returns `true` if that was not
-    /// already known.
+    /// Records that the broker at the discovered address `url` belongs to a different cluster.
+    /// Returns `true` if that was not already known.
     pub(super) fn foreign(&mut self, url: &str) -> bool {
         self.set(url, Proof::Foreign)
             .is_some_and(|before| before != Proof::Foreign)

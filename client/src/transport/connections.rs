@@ -14,8 +14,9 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct Connections {
     http: reqwest::Client,
-    /// The HTTP client for holders of the cluster secret. It verifies brokers with that secret,
-    /// regardless of the certificates that they present to other clients.
+    /// The TLS configuration and HTTP client that are used if the credentials are the cluster
+    /// secret. This HTTP client verifies brokers by a key derived from the secret, instead of by
+    /// the certificates that brokers present to other clients.
     cluster: Option<(PeerTls, reqwest::Client)>,
     bearer: Bearer,
 }
@@ -24,7 +25,8 @@ impl Connections {
     /// Creates the HTTP clients without connecting. `secured` is true if certificates will have to
     /// be verified.
     pub(super) fn new(config: &TransportConfig, secured: bool) -> Result<Self, ConnectError> {
-        // This fails only if a provider is already installed, which works just as well.
+        // Ignore the error. It only means that a crypto provider is already installed, and that
+        // provider works just as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut authorities = Vec::new();
         for pem in &config.ca_pem {
@@ -32,8 +34,8 @@ impl Connections {
                 .extend(reqwest::Certificate::from_pem_bundle(pem).map_err(ConnectError::Http)?);
         }
         let builder = reqwest::Client::builder();
-        // A container image may have no certificate store to open, and plain HTTP does not need
-        // one.
+        // Load the system's certificate store only if HTTPS is used and no CA certificates are
+        // configured. Plain HTTP does not need the store, and a container image may not have one.
         let builder = if secured && authorities.is_empty() {
             builder
         } else {

@@ -1,4 +1,4 @@
-//! Discovers the other brokers, and keeps requests away from addresses that lead to another
+//! Discovers the cluster's brokers, and prevents requests from going to brokers of a different
 //! cluster.
 
 use super::cluster::{Identity, Trust};
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout of a request that discovers the other brokers. Discovery delays the response to the
-/// request that triggered it.
+/// The timeout for fetching the list of brokers. The fetch runs after one of the caller's requests,
+/// and delays the return of that request's response.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a broker reports about its cluster.
@@ -41,15 +41,15 @@ struct Metadata {
 }
 
 impl Transport {
-    /// Fetches the cluster's id and brokers now, from the first given address that responds.
-    /// Returns whether any address responded.
+    /// Fetches the cluster's id and list of brokers now, from the first user-configured address
+    /// that responds. Returns whether any address responded.
     ///
     /// Producers, consumers and workers do this automatically after their first request. Call this
     /// method earlier so that the client can fail over even if a broker is lost before that
     /// request.
     ///
     /// # Cancel safety
-    /// Safe: it only reads.
+    /// This method is cancel safe, because it only reads.
     pub async fn discover(&self) -> bool {
         for broker in self.with_cluster(|cluster| cluster.given().to_vec()) {
             if self.discover_at(&broker).await {
@@ -89,8 +89,9 @@ impl Transport {
         let is_due = self.with_cluster(|cluster| {
             let is_wanted = match self.reach {
                 Reach::Discovers => true,
-                // Discover only if addresses have been learned, for example from a leader hint.
-                // They cannot be used until the cluster id is known.
+                // Run discovery only if the client has already learned an address, for example from
+                // a response that named the leader. A learned address cannot be used until
+                // discovery has fetched the cluster id.
                 Reach::Known => cluster.version() > 0,
                 Reach::One => false,
             };

@@ -7,10 +7,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A request is reported if it has no response after this long.
+/// The user is notified if a request has had no response for this long.
 const TOLD_AFTER: Duration = Duration::from_millis(800);
-/// The threshold for reporting a slow response doubles up to this limit, because some brokers are
-/// always slow.
+/// The upper limit of the time after which the user is notified of a slow response. That time
+/// doubles after each such notice, so that a broker that is always slow does not cause constant
+/// notices.
 const SLOW_TOLD_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// The argument of the [`super::TransportConfig::notice`] callback.
@@ -75,8 +76,9 @@ impl Default for Told {
 }
 
 impl Told {
-    /// Waits for a request's outcome, and calls `tell` if that takes long. If `waits` is set, as
-    /// for a long-poll, the request is reported only after an attempt has failed.
+    /// Waits for a request's outcome, and notifies the user through `tell` if the request takes
+    /// long. `waits` marks a request that is expected to take long, such as a long-poll. Such a
+    /// request causes a notice only after an attempt has failed.
     pub(super) async fn watch<T>(
         &self,
         tell: fn(&Notice),
@@ -122,8 +124,9 @@ impl Told {
         Some(Notice::Waiting { last })
     }
 
-    /// Returns whether a response ends the reported outage. It does if its request had to wait, or
-    /// started after the outage was reported.
+    /// Handles a response, and returns whether it ends the outage that was reported to the user.
+    /// The outage ends if the request was itself delayed (`waited`), or if it started after the
+    /// outage was reported.
     fn answered(&self, begun: Instant, waited: bool) -> bool {
         let mut state = self.lock();
         let is_news = state.since.is_some_and(|since| waited || begun >= since);

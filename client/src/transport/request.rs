@@ -133,7 +133,8 @@ impl Request {
     }
 }
 
-/// Escapes one segment of a path. The names `.` and `..` need brokers of 0.3.0 or later.
+/// Escapes one segment of a URL path. The segments `.` and `..` get a special prefix, which only
+/// brokers of release 0.3.0 or later understand.
 pub fn segment(text: &str) -> String {
     if matches!(text, "." | "..") {
         return format!("{DOT_NAME_PREFIX}{text}");

@@ -35,21 +35,22 @@ pub(super) struct Failure {
 
 /// Classifies an error response.
 ///
-/// A broker reports in `ambiguous` whether the outcome is unknown. A broker of a different version
-/// may omit that field. A 5xx status then means an unknown outcome, except for 507 and for 503,
-/// which a broker returns before it applies anything.
+/// The response's `ambiguous` field reports whether the outcome is unknown. A broker of a different
+/// version may omit that field. Without the field, a 5xx status means an unknown outcome. The
+/// exceptions are 503 and 507, because a broker returns those before it applies anything.
 ///
-/// A 5xx response without an API error code always means an unknown outcome. It may come from a
-/// proxy, and a proxy returns 503 even if its connection to the broker broke after the request was
-/// sent.
+/// A 5xx response without an API error code always means an unknown outcome. Such a response may
+/// come from a proxy, and a proxy returns 503 even if its connection to the broker broke after the
+/// request was sent.
 pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
     let at_least = Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
     match (status.as_u16(), problem.ambiguous) {
         (_, Some(true)) => Verdict::Unknown,
         (500.., None) if problem.code() == ProblemCode::Other => Verdict::Unknown,
         (429, _) => Verdict::SlowDown { at_least },
-        // Another broker may accept the request. This one may be a former leader that has not yet
-        // noticed its replacement, and lacks the records that the new leader accepted.
+        // An out-of-order error may not be final, so try another broker. The responding broker may
+        // be a former leader that has not yet noticed its replacement. It would then lack the
+        // producer's records that the new leader accepted.
         (409, _) if problem.code() == ProblemCode::OutOfOrder => {
             Verdict::NotHere(Box::new(problem))
         }

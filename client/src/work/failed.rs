@@ -60,9 +60,9 @@ impl Failed {
         Self::release(reason)
     }
 
-    /// Makes the worker report this failure, and then pause before it takes another record in place
-    /// of this one. Other running handlers are not affected. Use it when the next record would fail
-    /// too, for example because a database is down.
+    /// Adds a pause to this failure. The worker reports the failure, and then waits for `pause`
+    /// before it takes the next record. Handlers that are running concurrently are not affected.
+    /// Use a pause when the next record would fail too, for example because a database is down.
     ///
     /// A handler call that releases its record and pauses does not count toward
     /// [`super::WorkConfig::calls_max`].
@@ -75,7 +75,8 @@ impl Failed {
         self.pause
     }
 
-    /// Returns the `error.type` of the handler's span. Releasing a record is not an error.
+    /// Returns the value for the `error.type` attribute of the handler's tracing span. Returns
+    /// `None` for a released record, which does not count as an error.
     pub(super) fn error_type(&self) -> Option<&'static str> {
         match self.then {
             Then::Retry { .. } => Some("Retry"),

@@ -6,23 +6,24 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Periodically reports that a record is still being processed, until dropped. It uses its own
-/// task, because the handler may block its thread.
+/// A guard that periodically reports to the broker that a record is still being processed. The
+/// reports stop when the guard is dropped. They are sent from a separate task, because the handler
+/// may block its own thread.
 #[derive(Debug)]
 pub(super) struct Renewal {
     _task: JoinSet<()>,
 }
 
 impl Renewal {
-    /// Renews the record with this receipt at the interval `every`, for up to the worker's
-    /// `work_max`.
+    /// Starts renewing the reservation of the record with this receipt. `every` is the interval
+    /// between renewals. Renewals stop after the worker's `work_max`.
     pub(super) fn begin(worker: &Worker, receipt: &str, every: Duration) -> Self {
         let verdicts = Verdicts {
             renew: vec![receipt.to_owned()],
             ..Verdicts::default()
         };
-        // Time out after half of the interval, so that one unresponsive broker cannot use up all of
-        // it.
+        // Time out after half of the renewal interval, so that one unresponsive broker cannot block
+        // renewals for a whole interval.
         let patience = every / 2;
         let request = worker
             .acknowledgement(&verdicts)
@@ -44,8 +45,8 @@ impl Renewal {
                     tracing::warn!(%topic, %receipt, "a record that this worker is still processing may have been redelivered to another worker");
                     return;
                 }
-                // Keep renewing after any other failure, because it may clear up before the
-                // record's acknowledgment timeout.
+                // After any error other than an expired receipt, keep renewing. A later renewal may
+                // still succeed before the record's acknowledgment timeout expires.
             }
             tokio::time::sleep_until(until.unwrap_or(due)).await;
             tracing::warn!(%topic, %receipt, "a handler ran longer than `work_max` allows, so its record might be redelivered");

@@ -1,5 +1,5 @@
-//! Runs a worker. There is one loop for each record that may be processed concurrently, and each
-//! loop sends one request per record.
+//! Runs a worker. The worker runs `at_once` concurrent loops. Each loop processes one record at a
+//! time, and sends one request per record.
 
 use super::renewal::Renewal;
 use super::{Failed, Taken, TakenRecord, Verdicts, WorkConfig, Worker};
@@ -15,22 +15,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The pause after an outage that outlasted all attempts of a request.
+/// How long the worker pauses after a request for records has failed on all its retries because of
+/// a broker outage.
 const PAUSE: Duration = Duration::from_secs(1);
-/// When the worker stops, it waits until a pending request for records is this old before
-/// abandoning it, because a response with records may already be in flight.
+/// How long after sending a request for records a stopping worker still waits for the response. A
+/// response with records may already be in flight, so the request is not abandoned immediately.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// The maximum wait for a record with `until_empty`, or while no broker has responded yet.
+/// The maximum long-poll time of a request for records in two cases: if `until_empty` is set, and
+/// until the worker has received its first response.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
-/// The state that the loops share.
+/// The state that is shared by the concurrent processing loops of one worker.
 #[derive(Debug)]
 pub(super) struct Run<'a> {
     worker: &'a Worker,
     /// Whether the worker is stopping and must not start another record.
     ending: watch::Sender<bool>,
-    /// Whether any broker has responded. Until one has, the worker stops on a failed request,
-    /// because a wrong address is more likely than an outage.
+    /// Whether any broker has responded. Before the first response, a failed request stops the
+    /// worker, because a wrong address is then more likely than an outage.
     answered: AtomicBool,
     /// How many calls of the handler are left.
     calls: AtomicU64,
@@ -59,16 +61,16 @@ impl<'a> Run<'a> {
             std::future::pending().await
         };
         tokio::select! {
-            // Poll `stop` first, so that no further handler starts after a handler has requested
-            // the stop and yielded.
+            // Poll `stop` before the processing loops. If a handler requests a stop and then
+            // yields, the worker must see that request before it starts another handler.
             biased;
             () = stopped => Ok(()),
             outcomes = loops => outcomes.into_iter().collect(),
         }
     }
 
-    /// One loop. It takes a record, calls the handler, and reports the outcome with the request for
-    /// the next record.
+    /// Runs one of the worker's processing loops. Each iteration takes a record and calls the
+    /// handler. The outcome is reported as part of the request for the next record.
     async fn work<F: Future<Output = Result<(), Failed>>>(
         &self,
         handler: &impl Fn(TakenRecord) -> F,
@@ -116,12 +118,14 @@ impl<'a> Run<'a> {
         outcome.and(settled)
     }
 
-    /// Reports a failure now, so that other workers can take the record, and then pauses.
+    /// Reports a handler's failure immediately, so that other workers can take the record. Then
+    /// waits for `pause`.
     async fn back_off(&self, verdicts: &mut Verdicts, pause: Duration) {
         if !verdicts.back.is_empty() {
             self.free_call();
         }
-        // If this fails, the next request carries the verdicts again.
+        // If reporting the outcome fails, keep `verdicts`, so that the next request reports the
+        // outcome again.
         if self.settle(verdicts).await.is_ok() {
             *verdicts = Verdicts::default();
         }
@@ -164,8 +168,8 @@ impl<'a> Run<'a> {
                     && asked_at.elapsed() < wait / 2
                     && !*self.ending.borrow()
                 {
-                    // A broker that is shutting down ends its long-polls early. Switch to another
-                    // one.
+                    // The long-poll returned early without records, which happens when a broker is
+                    // shutting down. Switch to another broker.
                     self.worker.transport.pass_over(&broker).await;
                 }
                 Ok(taken)
@@ -213,8 +217,8 @@ impl<'a> Run<'a> {
         let _renewal = Renewal::begin(self.worker, &receipt, ack_wait / 3);
         let WorkConfig { topic, group, .. } = &self.worker.config;
         let span = Span::process(topic, group, &record);
-        // Call the handler inside the future, because a closure may panic before it returns its own
-        // future.
+        // Call the handler inside the `async` block, so that `catch_unwind` also catches a panic
+        // that occurs before the handler returns its future.
         let handled = AssertUnwindSafe(async { handler(record).await }).catch_unwind();
         let outcome = tokio::select! {
             biased;
@@ -273,8 +277,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Returns whether the error is temporary. Requesting records again is harmless, so a lost response
-/// only causes a delay.
+/// Returns whether the error is temporary, so that the worker should retry. An unknown outcome
+/// counts as temporary, because it is safe to repeat a request for records.
 fn passes(error: &CallError) -> bool {
     matches!(
         error,

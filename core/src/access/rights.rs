@@ -43,10 +43,11 @@ pub struct Rights {
     held: Vec<(Source, GrantSpec)>,
     /// All tenants of the cluster.
     tenants: Arc<Tenants>,
-    /// A subset of the user's groups that is sufficient for all of these rights.
+    /// The user groups through which the caller got these rights. The caller's other groups are not
+    /// needed for any of the rights.
     used_groups: BTreeSet<String>,
-    /// The earliest expiry time of the token entries that these rights depend on, in milliseconds
-    /// since 1970.
+    /// When these rights must be computed again because a token entry expires, in milliseconds
+    /// since 1970. This is the earliest expiry time of the entries that list the caller's token.
     pub until_ms: Option<i64>,
 }
 
@@ -95,8 +96,9 @@ impl Rights {
         rights
     }
 
-    /// Returns whether the lists include the caller. If the match depends on a user group or on a
-    /// token entry that expires, records that group or expiry time.
+    /// Returns whether the given lists of principals include the caller. If the caller matches
+    /// through a user group, adds that group to `used_groups`. If the caller matches through a
+    /// token entry that expires, lowers `until_ms` to the expiry time.
     fn admit(
         &mut self,
         identity: &Identity,
@@ -129,7 +131,8 @@ impl Rights {
         }
     }
 
-    /// Returns the source that grants `permission` on `what`, or `None` if it is not allowed.
+    /// Checks whether the caller has `permission` on the resource `what`. Returns the source of the
+    /// permission, such as a grant, or `None` if the caller lacks it.
     pub fn allow(&self, permission: impl Into<Permission>, what: What<'_>) -> Option<&Source> {
         if self.administrator {
             return Some(&Source::Administrator);
@@ -197,7 +200,8 @@ impl Rights {
             .is_some()
     }
 
-    /// Returns whether the caller may manage at least one topic name.
+    /// Returns whether the caller has the `Manage` permission for at least one topic name or
+    /// pattern.
     pub fn manages_some_topic(&self) -> bool {
         let manages = |grant: &GrantSpec| {
             grant.allow.contains(&Permission::Manage) && !grant.topics.is_empty()
@@ -225,7 +229,7 @@ impl Rights {
             .collect()
     }
 
-    /// Returns the tenants of which the caller is a member, by name.
+    /// Returns the names of the tenants of which the caller is a member, in sorted order.
     pub fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
         self.held.iter().filter_map(|(source, _)| {
             if let Source::Tenant(name) = source {
@@ -241,7 +245,8 @@ impl Rights {
         self.administrator
     }
 
-    /// Returns the caller's identity without the groups that these rights do not depend on.
+    /// Returns a copy of the caller's identity that lists only the user groups that are needed for
+    /// these rights.
     pub fn without_unused_groups(&self, identity: &Identity) -> Identity {
         let Identity::User(user) = identity else {
             return identity.clone();
@@ -283,8 +288,9 @@ fn by_kind(administrators: &[String]) -> [Vec<String>; 3] {
 /// error message if one is invalid. Any other entry is a pattern for service accounts.
 pub fn administrators_fault(administrators: &[String]) -> Option<String> {
     let [accounts, users, groups] = by_kind(administrators);
-    // Reject fragments of a name that contains commas. The list is split at commas, so
-    // `cn=ops,dc=corp` would otherwise be cut to `cn=ops`, and that name would get all rights.
+    // Reject entries that look like a fragment of a name with commas. The administrator list is
+    // split at commas, so the name `cn=ops,dc=corp` becomes the two entries `cn=ops` and `dc=corp`.
+    // Without this check, the unintended name `cn=ops` would get administrator rights.
     let is_stray =
         |entry: &&String| !(entry.is_empty() || entry.contains('/') || entry.ends_with('*'));
     if let Some(entry) = accounts

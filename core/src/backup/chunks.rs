@@ -1,23 +1,27 @@
-//! How an incremental backup splits a partition into objects, and which objects of earlier backups
-//! it reuses.
+//! How an incremental backup splits a partition into chunks, and which chunks of earlier backups it
+//! reuses. Each chunk is stored as one object.
 //!
-//! A chunk is reused in one of two ways. If the partition still has the chunk's last batch, that
-//! chunk and all earlier ones are reused without being read, because a batch's offset and leader
-//! epoch determine the log before it. Otherwise the records are read again and split at the same
-//! offsets, and a chunk is reused if its checksum is unchanged.
+//! A chunk is reused in one of two ways:
+//!
+//! - If the partition still has the chunk's last batch, that chunk and all earlier chunks are
+//!   reused without reading their records. This is safe because a batch's offset and leader epoch
+//!   uniquely identify the log up to that batch.
+//! - Otherwise the records are read again and split at the same offsets as before. A chunk is then
+//!   reused if its checksum is unchanged.
 
 use crate::ids::{LeaderEpoch, Offset};
 use crate::record::Batch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The maximum size of a chunk, unless it holds a single batch or line.
+/// The maximum size of a chunk, in bytes. A chunk may be larger if it consists of a single record
+/// batch or a single line of text.
 pub const CHUNK_BYTES: usize = 8 << 20;
 /// This many consecutive small chunks are merged into one. Otherwise every backup would add an
 /// object per partition forever.
 pub const MERGE_CHUNKS: usize = 16;
 
-/// One object of a backup: whole batches, or whole lines.
+/// One stored object of a backup. It contains either whole record batches or whole lines of text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Chunk {
@@ -27,7 +31,8 @@ pub struct Chunk {
     pub bytes: u64,
     /// Checksum of the content, in hexadecimal.
     pub sha256: String,
-    /// The records in the chunk. Empty for a chunk of lines.
+    /// The range of records in the chunk. Empty if the chunk contains lines of text instead of
+    /// record batches.
     #[serde(default, skip_serializing_if = "Extent::is_empty")]
     pub extent: Extent,
 }
@@ -56,8 +61,9 @@ pub struct Extent {
     pub records: u64,
     /// The leader epoch of the last batch.
     pub epoch: LeaderEpoch,
-    /// When the last batch was appended. The epoch alone is not enough, because epochs repeat after
-    /// all volumes were restored from a copy.
+    /// When the last batch was appended, in milliseconds since 1970. The time helps to identify the
+    /// batch. Offset and leader epoch alone are not enough, because epochs are used again after all
+    /// brokers' volumes have been restored from a copy.
     pub appended_ms: i64,
 }
 
@@ -92,7 +98,8 @@ impl Extent {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Uploaded {
-    /// The offset from which the chunks contain all records of the partition.
+    /// The offset at which the backed-up range starts. From this offset on, the chunks contain all
+    /// records of the partition.
     pub start: Offset,
     /// The chunks, in offset order.
     pub chunks: Vec<Chunk>,
@@ -102,11 +109,12 @@ pub struct Uploaded {
 }
 
 impl Uploaded {
-    /// Describes a list of chunks: first `chunks`, which contain all records from `start`, and then
-    /// those chunks of `others` that have later offsets.
+    /// Creates the list of a partition's uploaded chunks. The list starts with `chunks`, which
+    /// contain all records from the offset `start` on. It continues with those chunks of `others`
+    /// that have later offsets.
     ///
-    /// Chunks of a `compacted` topic never count as complete, because they may hold a key whose
-    /// tombstone has since been written and removed.
+    /// If the topic is `compacted`, no chunk counts as complete. A chunk might contain a key that
+    /// has been deleted since the upload, and compaction might already have removed the tombstone.
     pub fn new(start: Offset, chunks: &[Chunk], others: &[Chunk], compacted: bool) -> Self {
         let end = chunks.last().map_or(0, |last| last.extent.end);
         let later = others.iter().filter(|other| other.extent.start >= end);
@@ -129,8 +137,9 @@ impl Uploaded {
         let live = &self.chunks[expired..];
         let merged = to_merge(live);
         let stays = |index: usize| exists(&live[index]) && !merged.contains(&index);
-        // If the log start has moved back, no chunk counts as complete. This can happen when an
-        // unclean election brings back records that retention had deleted.
+        // If the log now starts earlier than at the last backup, the chunks lack its first records,
+        // so no chunk counts as complete. The log start can move back when an unclean election
+        // restores records that retention had deleted.
         let covered = if log_start < self.start {
             0
         } else {
@@ -149,7 +158,8 @@ impl Uploaded {
     }
 }
 
-/// Returns the indices of small chunks that are to be uploaded again as one.
+/// Returns the indices of the small chunks that should be merged. Their records are uploaded again
+/// as part of a larger chunk.
 fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
     let mut merged = BTreeSet::new();
     let mut first = 0;
@@ -163,8 +173,8 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
             end = end + 1;
             bytes = bytes + next.bytes;
         }
-        // Upload a chunk again only if the merge at least doubles its size. That bounds how often a
-        // record is uploaded.
+        // Include a chunk in the merge only if the merged chunk is at least twice as large. This
+        // rule limits how many times the same record is uploaded.
         while first < end && chunks[first].bytes * 2 > bytes {
             (first, bytes) = (first + 1, bytes - chunks[first].bytes);
         }
@@ -176,7 +186,8 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
     merged
 }
 
-/// Collects batches into chunks, and cuts wherever a known chunk starts or ends.
+/// Groups record batches into backup chunks. It starts a new chunk at every offset where a
+/// previously uploaded chunk starts or ends, so that unchanged chunks can be reused.
 #[derive(Debug)]
 pub struct Cutter {
     boundaries: BTreeSet<Offset>,
@@ -217,7 +228,8 @@ impl Cutter {
         cut
     }
 
-    /// Returns the batches since the last cut, if there are any.
+    /// Finishes the current chunk, and returns its content and extent. Returns `None` if the chunk
+    /// has no batches.
     pub fn cut(&mut self) -> Option<(Vec<u8>, Extent)> {
         let cut = (
             std::mem::take(&mut self.content),
@@ -235,7 +247,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// A partition and its bucket.
+    /// A test model of one partition and of the bucket that holds its backup.
     #[derive(Default)]
     struct World {
         log: Vec<Batch>,
@@ -263,8 +275,8 @@ mod tests {
                 .filter(|batch| batch.base_offset() >= self.start)
         }
 
-        /// Backs up as the command does, but stops after `chunks_max` chunks. Returns the bytes
-        /// uploaded.
+        /// Simulates the backup command, but stops after `chunks_max` chunks. Returns the number of
+        /// bytes that were uploaded.
         fn back_up(&mut self, chunks_max: usize) -> usize {
             let known = self
                 .uploaded
@@ -338,8 +350,9 @@ mod tests {
                 match step {
                     0 => world.start = world.start.max(offset),
                     1 => {
-                        // An unclean election. The new leader has fewer records, and may have
-                        // deleted fewer.
+                        // Simulate an unclean election. The new leader's log ends earlier. It may
+                        // also start earlier, because retention may have deleted fewer records on
+                        // the new leader.
                         world.log.retain(|batch| batch.base_offset() < offset);
                         world.start = world.start.min(offset) / 2;
                         world.end = offset;

@@ -12,8 +12,9 @@ use pubsub_api::backup::{
 };
 use sha2::{Digest, Sha256};
 
-/// Builds the page for batches of one partition of the internal topic. `log` is the committed
-/// range of that partition, looked up after the batches were read.
+/// Builds one page of a backup of delayed records. `batches` come from one partition of the
+/// internal topic that stores delayed records. `log` is the range of committed offsets of that
+/// partition, looked up after the batches were read.
 pub fn delayed_page(
     partition: u32,
     batches: &[Batch],
@@ -29,8 +30,8 @@ pub fn delayed_page(
     let mut page = DelayedPage::default();
     page.end = id(log.end);
     page.next = read_end.map(id).or(cursor_after(partition));
-    // Report the trimmed part of the log as removed. The log is never trimmed past the first
-    // pending record.
+    // Report all entries before the start of the log as removed. This is correct because the log is
+    // trimmed only up to the first delayed record that is still pending.
     page.removed.push((id(0), id(log.start)));
 
     let delivery = |topic, offsets: &[Offset], offset| {
@@ -76,8 +77,8 @@ fn delayed(id: u64, topic: String, wait: &Wait, record: &Record<'_>) -> DelayedB
     batch
 }
 
-/// Returns the batch for the internal topic. Records keep their due time, and are due
-/// immediately if it has passed.
+/// Converts delayed records from a backup into a batch for the internal topic that stores delayed
+/// records. Each record keeps its due time, and is due immediately if that time has passed.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -120,8 +121,9 @@ pub fn delayed_import_batch(
             entries already sent for this backup and partition",
         ));
     }
-    // Derive the producer id here, so that a client cannot use the id of another topic's
-    // import.
+    // Derive the producer id from the target partition and the backup, instead of accepting an id
+    // from the client. Otherwise a client could use the producer id of an import into another
+    // topic.
     let name = Sha256::digest(serde_json::to_vec(&(to, &import.backup)).expect("plain data"));
     let id = uuid::Uuid::from_slice(&name[..16]).expect("sixteen bytes");
     builder.producer(Producer {
