@@ -1,13 +1,15 @@
-//! TCP proxies in front of the brokers' listeners, which can cut links between brokers in one or
-//! both directions.
+//! TCP proxies in front of the brokers' listeners. The proxies can cut the links between brokers in
+//! one or both directions.
 //!
-//! A broker advertises one address to all of its peers, so the proxy at that address must identify
-//! the caller itself. It looks up which process owns the other end of the connection.
+//! A broker advertises the same address to all of its peers, so the address does not reveal which
+//! peer is connecting. The proxy identifies the peer by looking up which process owns the other end
+//! of the connection.
 //!
-//! A cut link forwards nothing but does not refuse connections. Bytes are held, as in a network
-//! that drops packets, and are delivered when the link is healed. While a broker is not listening,
-//! its proxy does not listen either. Callers are then refused, as they would be without the proxy,
-//! and know that nothing was sent.
+//! A cut link forwards nothing but does not refuse connections. The proxy holds the bytes, and
+//! delivers them when the link is healed, as TCP does after a network has dropped packets.
+//!
+//! While a broker is not listening, its proxy does not listen either. Connections are then refused,
+//! as they would be without the proxy, so the connecting peer knows that its request was not sent.
 
 use anyhow::Context;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,8 +26,8 @@ use tokio::sync::{Notify, oneshot, watch};
 /// the responses to those requests.
 pub type Link = (u32, u32);
 
-/// The maximum number of connections that can be queued for identification of the connecting
-/// broker.
+/// The maximum number of accepted connections that can wait for the proxy to identify the broker
+/// that opened them.
 const CALLERS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -97,8 +99,9 @@ impl Proxies {
         let faults = self.faults.subscribe();
         runtime.spawn(async move {
             while let Some(listener) = opened(listen, target).await {
-                // A notification about the broker's previous process may arrive late, so check the
-                // target before closing the listener.
+                // Close the proxy's listener only if the broker really refuses connections. A
+                // `gone` notification alone is not enough, because it may be a late one about the
+                // broker's previous process.
                 while TcpStream::connect(target).await.is_ok() {
                     tokio::select! {
                         () = accept(&listener, to, target, &callers, &faults, &gone) => {}
@@ -110,8 +113,9 @@ impl Proxies {
         Ok(())
     }
 
-    /// Notifies the proxies that broker `id` was killed, so that they refuse connections. They
-    /// detect by themselves when it listens again.
+    /// Notifies the proxies in front of broker `id` that the broker was killed, so that they refuse
+    /// connections. No notification is needed after a restart, because the proxies detect that the
+    /// broker is listening again.
     pub fn gone(&self, id: u32) {
         let doors = self.doors.lock().unwrap_or_else(PoisonError::into_inner);
         doors
@@ -133,7 +137,7 @@ impl Proxies {
         self.faults.send_modify(|faults| faults.cut.extend(links));
     }
 
-    /// Delays the traffic of the given links, in each direction, until everything is healed.
+    /// Delays the requests and the responses on the given links, until `heal` is called.
     pub fn delay(&self, links: impl IntoIterator<Item = Link>, delay: Duration) {
         self.faults.send_modify(|faults| {
             faults
@@ -159,7 +163,7 @@ impl Proxies {
             .send_modify(|faults| faults.cut.retain(|link| !mended.contains(link)));
     }
 
-    /// Heals everything.
+    /// Removes all cuts and delays from the links.
     pub fn heal(&self) {
         self.faults.send_replace(Faults::default());
     }
@@ -223,8 +227,9 @@ async fn accept(
     }
 }
 
-/// Forwards one connection. If the target refuses it, the broker has exited, so this connection is
-/// closed and later ones are refused.
+/// Forwards one connection to the broker at `target`. A refused connection to `target` means that
+/// the broker has exited. In that case, this function closes the inbound connection and notifies
+/// `gone`, so that the proxy stops listening.
 async fn forward(
     inbound: TcpStream,
     link: Option<Link>,
@@ -238,7 +243,8 @@ async fn forward(
     let Ok(outbound) = TcpStream::connect(target).await else {
         return gone.notify_one();
     };
-    // Small messages must not be delayed. A socket that rejects the option is about to fail anyway.
+    // Disable Nagle's algorithm, so that small messages are not delayed. Errors are ignored,
+    // because a socket that rejects the option is about to fail anyway.
     let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
     let (inbound_read, inbound_write) = inbound.into_split();
     let (outbound_read, outbound_write) = outbound.into_split();
@@ -290,9 +296,11 @@ struct Caller {
     reply: oneshot::Sender<Option<u32>>,
 }
 
-/// Determines which broker's process owns the other end of each connection. All waiting connections
-/// are looked up together, because the kernel takes milliseconds to produce its table. One lookup
-/// per connection would starve the brokers of CPU during a connection storm.
+/// Determines which broker's process owns the other end of each connection.
+///
+/// The kernel takes milliseconds to produce its connection table (`/proc/net/tcp`), so the table is
+/// read once for all waiting connections. Reading it once per connection would starve the brokers
+/// of CPU when many connections arrive together.
 fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>>) {
     while let Ok(first) = calls.recv() {
         let callers: Vec<Caller> = std::iter::once(first).chain(calls.try_iter()).collect();
@@ -313,7 +321,8 @@ fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>
         } in callers
         {
             let socket = inode(&inodes, source, listen).map(|inode| format!("socket:[{inode}]"));
-            // The receiver is gone once the run is over.
+            // Ignore a failed send. The task that waits for the reply no longer exists once the
+            // test run is over.
             let _ = reply.send(socket.and_then(|socket| sockets.get(&socket).copied()));
         }
     }
@@ -344,7 +353,7 @@ fn inode<'a>(
         .copied()
 }
 
-/// Formats an address as in the kernel's table.
+/// Formats an address in the hexadecimal notation of `/proc/net/tcp`.
 fn in_table(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else {
         return None;
@@ -387,7 +396,8 @@ mod tests {
             }
         };
         stream.write_all(b"hello").await.unwrap();
-        // Skip the proxy's own probe connections, which send nothing.
+        // The proxy opens connections of its own to check that the target is listening. Those
+        // connections send nothing, so skip them.
         loop {
             let (mut inbound, _) = listener.accept().await.unwrap();
             let mut bytes = [0; 5];
@@ -415,8 +425,8 @@ mod tests {
         through(listen, &listener).await;
     }
 
-    /// If a connection were attributed to the wrong broker, it would not be cut, and a controller
-    /// that a test isolates would still receive messages.
+    /// The proxy must attribute each connection to the right broker. Otherwise it would fail to cut
+    /// the connection, and a controller that a test has isolated would still receive messages.
     #[test]
     fn a_connection_is_told_from_another_one_with_the_same_local_port() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\

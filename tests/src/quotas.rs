@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns the settings of three brokers with authentication and Kafka's protocol.
+/// Returns the settings for a cluster of three brokers, with authentication and the Kafka protocol
+/// enabled.
 pub fn settings() -> Settings {
     Settings {
         environment: vec![("PUBSUB_AUTH".into(), "on".into())],
@@ -125,7 +126,8 @@ impl Team {
         }
     }
 
-    /// Sends a request, given as a method and a path in which `TOPIC` stands for the topic.
+    /// Sends a request to broker `via`. `operation` is an HTTP method and a path, separated by a
+    /// space. The word `TOPIC` in the path is replaced with the name of the tenant's topic.
     pub async fn send(&self, via: u32, operation: &str, content: Content) -> Answer {
         let (method, path) = operation.split_once(' ').expect("a method and a path");
         let url = self.cluster.url(via) + &path.replace("TOPIC", &self.topic);

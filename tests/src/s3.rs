@@ -14,17 +14,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// The bucket that every server has.
+/// The name of the bucket that is created on every test S3 server.
 pub const BUCKET: &str = "backups";
 /// The access key of the tests.
 pub const KEY_ID: &str = "GK000000000000000000000001";
-/// The secret of that access key.
+/// The secret key that belongs to the access key `KEY_ID`.
 pub const SECRET_KEY: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 
-/// Returns the path of the server's program, and installs it first if necessary.
+/// Returns the path of the Garage executable. Installs Garage first if necessary.
 ///
 /// # Panics
-/// When it cannot be installed.
+/// When Garage cannot be installed.
 pub async fn program() -> String {
     let script = Call::of(&checkout("scripts/garage.sh"), []).within(Duration::from_secs(600));
     script
@@ -35,8 +35,8 @@ pub async fn program() -> String {
         .to_owned()
 }
 
-/// Returns the configuration of a single server. It has no peers, no discovery and no trace sink,
-/// so it makes no outbound connections.
+/// Returns the configuration file of a standalone Garage server. The configuration has no peers, no
+/// discovery and no trace sink, so the server makes no outbound connections.
 pub fn config(dir: &str, rpc: SocketAddr, api: SocketAddr) -> String {
     format!(
         "metadata_dir = \"{dir}/meta\"\ndata_dir = \"{dir}/data\"\ndb_engine = \"sqlite\"\nreplication_factor = 1\n\
@@ -119,7 +119,8 @@ impl Server {
     }
 }
 
-/// What a [`Gate`] does after the allowed number of uploads.
+/// How a [`Gate`] treats further requests after it has forwarded the allowed number of chunk
+/// uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
     /// Further uploads of chunks wait until the gate is opened. Other requests pass.
@@ -135,7 +136,8 @@ struct State {
     open: bool,
 }
 
-/// A proxy that allows a limited number of chunk uploads.
+/// A proxy in front of the S3 server. It forwards a limited number of uploads of backup chunks, and
+/// then stalls or fails further uploads.
 pub struct Gate {
     /// The address that the proxy listens on.
     pub address: SocketAddr,
@@ -165,7 +167,7 @@ impl Gate {
         Self { address, state }
     }
 
-    /// Returns whether an upload beyond the allowed ones has arrived.
+    /// Returns whether a client has attempted more uploads than the gate allows.
     pub fn is_reached(&self) -> bool {
         self.state.borrow().reached
     }

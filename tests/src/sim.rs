@@ -39,14 +39,15 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{Flow, Setup, World};
 
-/// A named script of events. The seed decides everything that the script leaves open.
+/// A named script of simulated events. Any choice that the script does not specify is made randomly
+/// from the run's seed.
 #[derive(Clone, Copy)]
 pub struct Scenario {
     /// The scenario's name as listed in `tests/README.md`, or the name of a mix of random faults.
     pub name: &'static str,
     /// Number of brokers.
     pub brokers: u32,
-    /// How many of the brokers are founding voters.
+    /// How many of the brokers are voters when the cluster is first created.
     pub voters: u32,
     /// The function that drives the run.
     pub script: fn(&mut World) -> Flow,
@@ -71,19 +72,19 @@ pub struct Report {
     pub steps: u64,
     /// Simulated time, in milliseconds.
     pub simulated_ms: u64,
-    /// Controller epochs.
+    /// The number of controller epochs in which a controller was elected.
     pub terms: u64,
-    /// Committed metadata images.
+    /// The number of committed metadata images.
     pub images: u64,
-    /// Committed record batches.
+    /// The number of committed record batches.
     pub batches: u64,
-    /// Acknowledged publishes with `acks=all`.
+    /// The number of acknowledged publishes with `acks=all`.
     pub acknowledged: u64,
-    /// Records that consumers read.
+    /// The number of records that consumers read.
     pub read: u64,
-    /// Commits of group members that were acknowledged.
+    /// The number of offset commits that were acknowledged to group members.
     pub commits: u64,
-    /// Transactions that committed.
+    /// The number of transactions that committed.
     pub transactions: u64,
 }
 
@@ -100,9 +101,11 @@ pub struct Violation {
     pub scenario: &'static str,
     /// The simulated time of the violation, in milliseconds.
     pub at_ms: u64,
-    /// The numbers of the random faults that were injected before the violation.
+    /// The sequence numbers that identify the random faults that were injected before the
+    /// violation.
     pub faults: Vec<u64>,
-    /// Whether the run injected only the faults in `faults` and skipped the rest of the mix.
+    /// Whether the run injected only the faults listed in `faults`, and skipped the scenario's
+    /// other random faults.
     pub left_out: bool,
     /// The last events before the violation.
     pub trace: Vec<String>,
@@ -146,12 +149,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Runs one scenario with one seed, with the given rules of the state machines disabled.
+/// Runs one scenario with one seed. The protocol rules listed in `weakened` are disabled.
 ///
 /// # Errors
-/// The first broken invariant, or a panic of a state machine. The faults of a random mix are shrunk
-/// to a small set that still causes the failure. The trace comes from a second, verbose run with
-/// only those faults.
+/// Returns the first broken invariant, or the panic of a state machine. If the scenario injects
+/// random faults, they are reduced to a small set that still causes the failure. The trace in the
+/// error comes from a second, verbose run with only that set of faults.
 pub fn run(
     seed: u64,
     scenario: &Scenario,
@@ -160,10 +163,11 @@ pub fn run(
     run_with(seed, scenario, weakened, None)
 }
 
-/// Like [`run`], but injects only those faults of a random mix whose numbers are in `only`.
+/// Like [`run`], but if `only` is given, injects only the random faults whose sequence numbers it
+/// contains.
 ///
 /// # Errors
-/// As [`run`].
+/// The same as for [`run`].
 pub fn run_with(
     seed: u64,
     scenario: &Scenario,
@@ -187,7 +191,7 @@ pub fn run_with(
 /// reproducible.
 ///
 /// # Errors
-/// As [`run`], without shrinking.
+/// The same as for [`run`], except that the faults are not reduced to a smaller set.
 pub fn run_verbose(
     seed: u64,
     scenario: &Scenario,

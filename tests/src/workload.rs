@@ -1,9 +1,9 @@
 //! Publishers, readers, group members and administrators that run against a cluster and record the
 //! responses.
 //!
-//! Each worker is a task that owns its part of the history and returns it when it is stopped.
-//! Workers connect to brokers directly, not through the proxies, so partitions between brokers do
-//! not affect them.
+//! Each of these workers is a task. It records its own part of the history, and returns that part
+//! when it is stopped. Workers connect to brokers directly, not through the proxies, so cutting the
+//! links between brokers does not cut the workers' connections.
 
 pub mod admin;
 pub mod group;
@@ -25,12 +25,12 @@ use tokio::task::JoinSet;
 /// The pause after a failed request, so that a dead broker doesn't cause a busy loop.
 const PACE: Duration = Duration::from_millis(20);
 
-/// The time since a run began.
+/// A clock that measures the time since the start of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
 impl Clock {
-    /// Starts at zero.
+    /// Creates a clock that starts at zero now.
     pub fn start() -> Self {
         Self(Instant::now())
     }
@@ -136,8 +136,8 @@ fn unanswered<T>(error: &reqwest::Error) -> Outcome<T> {
     }
 }
 
-/// Chooses the broker for each request. It keeps the same broker while that responds, switches
-/// after a failure, and rotates periodically.
+/// Chooses the broker for each of a worker's requests. The worker switches to the next broker after
+/// a failure, and also after a fixed number of responses.
 #[derive(Debug)]
 struct Route {
     broker: u32,
@@ -173,7 +173,8 @@ impl Route {
         tokio::time::sleep(PACE).await;
     }
 
-    /// Switches to the next broker in round-robin order, like a client that tries each one once.
+    /// Switches to the next broker in round-robin order, so that repeated failures reach every
+    /// broker in turn.
     fn next(&mut self, cluster: &Arc<dyn Brokers>) {
         let ids = cluster.ids();
         self.broker = ids

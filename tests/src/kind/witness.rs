@@ -33,7 +33,7 @@ pub struct Witness {
     samples: JoinHandle<Vec<Sample>>,
 }
 
-/// A summary of the samples.
+/// A summary of how accurate a Topic's `Ready` condition was while it was sampled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Testimony {
     /// The total time for which the brokers reported that the topic does not accept records.
@@ -69,7 +69,8 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
     let mut samples = Vec::new();
     while !stop.stopped() {
         let said = said(&release, &http, &name).await;
-        // Skip the sample if the API server does not respond, because it proves nothing.
+        // Skip this sample if the Kubernetes API server does not respond. Without the `Ready`
+        // condition, there is nothing to compare the brokers' reports with.
         if let Ok(condition) = object.condition("Ready").await {
             let whole = (!said.is_empty()).then(|| said.contains(&true));
             samples.push(Sample {
@@ -83,8 +84,9 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
     samples
 }
 
-/// Returns, for each broker that responds, whether it reports the topic as available. A lagging
-/// broker may be wrong, so the topic counts as unavailable only if all of these brokers agree.
+/// Returns one value for each broker that responds: whether that broker reports the topic as
+/// available. A single broker may have stale metadata, so the topic counts as unavailable only if
+/// every responding broker reports it as unavailable.
 async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     let mut asked = JoinSet::new();
     for id in release.ids() {
@@ -117,8 +119,10 @@ impl Testimony {
     fn of(samples: &[Sample]) -> Self {
         let mut seen = Self::default();
         let mut began: Option<(Option<bool>, Instant)> = None;
-        // The brokers are sampled slightly before `Ready`. If `Ready` has just returned to `True`,
-        // the time before that must not count as inaccurate.
+        // The time of the latest sample in which `Ready` was not `True`. Each sample queries the
+        // brokers slightly before it reads `Ready`, so `Ready` can be `True` again while the
+        // brokers' reports still show the outage. In that case, `Ready` counts as inaccurate only
+        // from this time, and not from the start of the outage.
         let mut not_ready: Option<Instant> = None;
         for sample in samples {
             let since = match began {

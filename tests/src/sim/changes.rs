@@ -31,7 +31,8 @@ pub fn changes(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// An administrator sends one change to the broker that it believes to be the controller.
+/// Sends one random admin change to the broker that the simulated administrator believes to be the
+/// controller.
 fn one_change(world: &mut World) {
     let (name, partitions, min_isr) = if world.rng.chance(600) {
         ("orders", 2, 2)
@@ -84,8 +85,8 @@ fn small(world: &mut World, below: u64) -> u32 {
 
 fn resized(world: &mut World, min_isr: u32) -> TopicPatch {
     let replication_factor = Some(min_isr + small(world, 3));
-    // If the request omits `min_isr` and the topic has the default `min_isr`, that value changes
-    // along with the replication factor.
+    // Omit `min_isr` from half of the requests. If the topic has the default `min_isr`, such a
+    // request changes `min_isr` along with the replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
     TopicPatch::default()
         .with_replication_factor(replication_factor)

@@ -34,42 +34,43 @@ pub struct Admin {
 /// A consumer that polls arbitrary replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Consumer {
-    /// Next offset by partition.
+    /// The next offset to read in each partition.
     pub positions: BTreeMap<TopicPartition, Offset>,
-    /// Records read.
+    /// The number of records that the consumer has read.
     pub records: u64,
 }
 
-/// All clients.
+/// The state of all simulated publishers, admins and consumers.
 #[derive(Debug, Default)]
 pub struct Clients {
     next_ticket: u64,
-    /// Publishes by ticket.
+    /// All publishes, keyed by ticket (the simulator's id of a request).
     pub publishes: BTreeMap<u64, Publish>,
-    /// Admin requests by ticket.
+    /// All admin requests, keyed by ticket (the simulator's id of a request).
     pub admins: BTreeMap<u64, Admin>,
     pub consumers: Vec<Consumer>,
     /// Topics whose creation was acknowledged.
     pub topics: BTreeMap<TopicName, TopicId>,
-    /// Publishes with `acks=all` that were acknowledged.
+    /// The number of publishes with `acks=all` that were acknowledged.
     pub acknowledged: u64,
 }
 
 impl Clients {
-    /// Returns an unused ticket.
+    /// Returns a new ticket, which is the id that matches a request with its response.
     pub fn ticket(&mut self) -> Ticket {
         self.next_ticket += 1;
         Ticket(self.next_ticket)
     }
 
-    /// Returns a value that is unique to this publish.
+    /// Returns a record value that identifies one publish. It consists of the publish's id
+    /// (`ticket`), followed by `filler` bytes of padding.
     pub fn value(ticket: Ticket, filler: usize) -> Vec<u8> {
         let mut value = ticket.0.to_le_bytes().to_vec();
         value.resize(8 + filler, b'.');
         value
     }
 
-    /// Returns a batch of one record that is unique to this publish.
+    /// Returns a batch of one record, whose value identifies the publish with the id `ticket`.
     pub fn batch(ticket: Ticket, filler: usize) -> Batch {
         let mut builder = BatchBuilder::new();
         builder.push(None, b"", ValueKind::Bytes, &Self::value(ticket, filler));
@@ -116,8 +117,9 @@ impl Clients {
         }
     }
 
-    /// Records newly committed batches. Each publish may be committed at most once, and a rejected
-    /// one never. Records below `start` were deleted by retention and no longer need to be tracked.
+    /// Records newly committed batches. Checks that no publish is committed twice, and that no
+    /// rejected publish is committed. An earlier copy below the log start offset `start` does not
+    /// count as a duplicate, because retention has deleted it.
     ///
     /// # Errors
     /// R1 or R3.
@@ -180,7 +182,7 @@ impl Clients {
     }
 }
 
-/// Returns the ticket of the publish that a record's value belongs to.
+/// Returns the id (ticket) of the publish that wrote this record value.
 pub fn ticket_of(value: &[u8]) -> Option<u64> {
     value
         .get(..8)

@@ -10,7 +10,7 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, Role};
 use std::collections::BTreeMap;
 
-/// The state of confirmation requests.
+/// The state of the requests that ask a broker to confirm that it still leads a partition.
 #[derive(Debug, Default)]
 pub struct Confirms {
     /// For each pending request, the partition and the end of its committed records at the time of
@@ -21,7 +21,8 @@ pub struct Confirms {
 }
 
 impl World {
-    /// Requests a confirmation from a random broker that considers itself a leader.
+    /// Picks a random broker. If that broker considers itself the leader of a partition, requests
+    /// that it confirm its leadership.
     pub(crate) fn random_confirm(&mut self) {
         let ids = self.ids();
         let Some(asked) = self.rng.pick(&ids) else {
@@ -41,7 +42,8 @@ impl World {
         }
     }
 
-    /// Asks a broker to confirm that it leads in the leader epoch that it reports.
+    /// Requests that a broker confirm that it still leads `partition`. The request uses the leader
+    /// epoch from the broker's own view of the partition.
     pub(crate) fn ask_to_confirm(&mut self, id: BrokerId, partition: TopicPartition) {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else {
             return;

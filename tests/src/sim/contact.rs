@@ -1,6 +1,6 @@
 //! Simulates the check by which each broker determines whether it is still a live member of the
-//! cluster. The discovery service never responds in the simulator, so brokers must rely on their
-//! peers, which is the harder case.
+//! cluster. The discovery service never responds in the simulator, so each broker can use only the
+//! responses of its peers. This tests the harder case for the check.
 
 use super::network::Body;
 use super::world::World;
@@ -8,7 +8,8 @@ use pubsub_core::contact::{Detached, Local, Membership, Source};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::BrokerId;
 
-// One event drives the ticks of both the contact rules and the health monitor.
+// The simulator uses a single event to tick both the contact state machine and the health monitor,
+// so their tick intervals must be equal.
 const _: () = assert!(pubsub_core::contact::TICK_MS == pubsub_core::health::TICK_MS);
 
 impl World {
@@ -22,7 +23,8 @@ impl World {
             .map(AsRef::as_ref)
     }
 
-    /// Returns the state of a running broker that has lost contact.
+    /// If a running broker has detected that it is cut off from the cluster, returns the details of
+    /// that state. Otherwise returns `None`.
     pub(crate) fn detached(&self, id: BrokerId) -> Option<Detached> {
         self.nodes[&id]
             .process

@@ -1,4 +1,5 @@
-//! The simulated shell around a broker's control plane.
+//! The simulated shell around a broker's control plane. It passes inputs to the control state
+//! machine and performs the actions that the machine returns.
 
 use super::checks::{Checked, ensure};
 use super::network::{Body, Packet};
@@ -97,8 +98,8 @@ impl World {
         Ok(())
     }
 
-    /// Randomly kills the broker at this point, between two actions. Returns whether the broker is
-    /// down.
+    /// Kills the broker with the probability that `crash_rate` sets. Callers use this to simulate a
+    /// crash between two actions of a state machine. Returns whether the broker is down.
     pub(super) fn crashes_here(&mut self, id: BrokerId) -> bool {
         if self.crash_rate > 0 && self.rng.below(100_000) < self.crash_rate {
             self.kill(id);
@@ -136,8 +137,9 @@ impl World {
             control::Action::Reply { ticket, result } => self.answered(ticket, result),
             control::Action::Event(event) => self.observe(id, serial, &event),
             control::Action::Pause { pause, .. } => {
-                // The simulator reports the pause as complete without stopping publishes, because
-                // safety must not depend on the pause.
+                // A real leader pauses publishes before a planned leader change. The simulator
+                // reports the pause as complete without stopping any publishes, to test that no
+                // invariant depends on the pause.
                 let input = Box::new(control::Input::Paused(pause));
                 self.schedule_inner(
                     id,
@@ -160,8 +162,8 @@ impl World {
             return Ok(());
         };
         if node.promises_full && node.disk.hard != hard {
-            // The write fails, so kill the broker. None of the actions that follow a failed write
-            // may be performed.
+            // The disk is full, so the write of the election state fails. Kill the broker, because
+            // it must not perform any of the actions that were waiting for this write.
             self.kill(id);
             return Ok(());
         }

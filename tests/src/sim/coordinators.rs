@@ -1,5 +1,5 @@
-//! The simulated shell around a broker's group coordinator. The internal topic has one partition
-//! here.
+//! The simulated shell around a broker's group coordinator. In the simulator, the internal topic
+//! that stores the groups has only one partition.
 
 use super::checks::Checked;
 use super::workers::TICK_MS;
@@ -17,19 +17,22 @@ use std::collections::BTreeMap;
 /// The name of the topic that holds the groups. The simulator does not use the real internal topic,
 /// because that topic can't be created with only one partition.
 const TOPIC: &str = "groups";
-/// How long the shell waits for an append or a proof of leadership, in milliseconds.
+/// How long the coordinator waits for an append to complete or for its leadership to be confirmed,
+/// in milliseconds.
 const TIMEOUT_MS: u64 = 6_000;
-/// The bytes that a log may hold beyond twice the size of its live state. The value is small, so
-/// that the log is trimmed often.
+/// The coordinator's log is trimmed when it exceeds twice the size of the groups' current state by
+/// this many bytes. The value is small, so that trimming happens often.
 const SPARE_BYTES: usize = 4_000;
 /// The delay before a failed load of the log is retried, in milliseconds.
 const LOAD_AGAIN_MS: u64 = 100;
 
-/// The groups that a process coordinates, in one term.
+/// The groups that a broker process coordinates during one leader epoch of the partition that
+/// stores them.
 #[derive(Debug)]
 pub struct Coordinated {
     leader_epoch: LeaderEpoch,
-    /// `None` while the log is being loaded.
+    /// The coordinator's state machine. It is `None` while the groups are being loaded from the
+    /// log.
     groups: Option<Box<Groups>>,
 }
 
@@ -41,29 +44,33 @@ pub(crate) enum GroupInput {
         ticket: Ticket,
         request: GroupRequest,
     },
-    /// Appends a batch, if the term that produced it is still current.
+    /// Appends a batch to the coordinator's log, unless the leader epoch has changed since the
+    /// batch was created.
     Append { ticket: Ticket, batch: Batch },
-    /// An append or a proof of leadership has timed out.
+    /// An append, or a request to confirm the coordinator's leadership, has timed out.
     TimedOut { ticket: Ticket },
-    /// Retries loading the log, if the term is still current.
+    /// Retries loading the groups from the log, if `leader_epoch` is still the current leader
+    /// epoch.
     LoadAgain { leader_epoch: LeaderEpoch },
-    /// An input that the state machine requested, valid only in the given term.
+    /// An input for the coordinator's state machine, such as the result of one of its actions. The
+    /// input is valid only while `leader_epoch` is the current leader epoch.
     Step {
         leader_epoch: LeaderEpoch,
         input: Input,
     },
 }
 
-/// The purpose of an in-flight ticket.
+/// The kind of operation that a coordinator has started and is waiting for.
 #[derive(Debug)]
 enum Purpose {
-    /// An append that acts as a barrier. The log is loaded after it has been committed.
+    /// The first append of a new coordinator. The coordinator loads the groups from the log only
+    /// after this append has been committed.
     Barrier,
     /// An append of records. `snapshot` is to be appended after them.
     Records { snapshot: Vec<Record> },
     /// An append of a snapshot.
     Snapshot,
-    /// A proof of leadership.
+    /// A request to confirm that the coordinator's broker still leads the partition.
     Proof,
 }
 
@@ -74,18 +81,19 @@ struct UnderWay {
     purpose: Purpose,
 }
 
-/// The internal topic, and its coordinators' in-flight operations.
+/// The id of the internal topic that stores the groups, and the in-flight operations of all group
+/// coordinators.
 #[derive(Debug, Default)]
 pub struct Coordinators {
     topic: Option<TopicId>,
     under_way: BTreeMap<u64, UnderWay>,
-    /// How many times a log was trimmed.
+    /// How many times a coordinator trimmed its log.
     pub cuts: u64,
 }
 
 impl World {
-    /// Creates the internal topic. From then on, the workload includes group members that consume
-    /// the topic `orders`.
+    /// Creates the internal topic that stores the groups. From then on, the workload includes group
+    /// members that consume the topic `orders`.
     ///
     /// # Errors
     /// [`super::world::Stop`] if an invariant broke, or V1 if the topic could not be created.
@@ -112,8 +120,8 @@ impl World {
         self.groups_partition() == Some(partition)
     }
 
-    /// Delivers a request to a broker after `after_ms`. The response is matched by its ticket.
-    /// Returns whether the broker is up.
+    /// Delivers a group request to broker `id` after `after_ms` milliseconds. The response will
+    /// carry the same `ticket`. Returns whether the broker is up.
     pub(crate) fn ask_group(
         &mut self,
         id: BrokerId,
@@ -134,8 +142,8 @@ impl World {
         true
     }
 
-    /// Starts or stops coordinating when the replica of the internal topic gains or loses
-    /// leadership.
+    /// Starts or stops a broker's group coordinator when the broker gains or loses the leadership
+    /// of the partition that stores the groups.
     pub(crate) fn follow_groups(&mut self, id: BrokerId, partition: TopicPartition) -> Checked {
         if !self.is_groups(partition) {
             return Ok(());
@@ -164,8 +172,9 @@ impl World {
         }
         let local = process.clock.local(self.now);
         if let Some(mut groups) = was.and_then(|held| held.groups) {
-            // The first step fails the in-flight operation, and the second fails the requests that
-            // wait for it.
+            // The old coordinator is shutting down, so its pending requests must fail. This takes
+            // two steps of its state machine. The first step fails the in-flight operation, and the
+            // second step fails the requests that were queued behind that operation.
             for _ in 0..2 {
                 for action in groups.step(
                     local,
@@ -278,8 +287,9 @@ impl World {
         }
     }
 
-    /// Appends a batch only if the term that produced it is still current. A later term has already
-    /// replayed the log, and a stale batch must not be written after the newer records.
+    /// Appends a coordinator's batch, unless the leader epoch has changed since the batch was
+    /// created. The coordinator of a later epoch has already loaded the log, and a stale batch must
+    /// not be written after that coordinator's newer records.
     fn append_in_term(&mut self, id: BrokerId, ticket: Ticket, batch: Batch) -> Checked {
         let (Some(partition), Some(waits)) = (
             self.groups_partition(),
@@ -305,11 +315,12 @@ impl World {
         )
     }
 
-    /// Handles the response to an append that a coordinator made. Returns `false` if the append was
-    /// not a coordinator's.
+    /// Handles the response to an append that a group coordinator requested. Returns `false` if the
+    /// append did not come from a coordinator.
     ///
     /// # Errors
-    /// Any invariant that is broken by the resulting responses to members.
+    /// The coordinator may now respond to group members. Returns any invariant that those responses
+    /// break.
     pub(crate) fn groups_appended(
         &mut self,
         id: BrokerId,
@@ -332,7 +343,8 @@ impl World {
         Ok(ours)
     }
 
-    /// Like [`Self::groups_appended`], for a proof of leadership.
+    /// Like [`Self::groups_appended`], but handles the response to a coordinator's request to
+    /// confirm its leadership.
     ///
     /// # Errors
     /// The same as for an append.
@@ -354,8 +366,8 @@ impl World {
         Ok(ours)
     }
 
-    /// Continues after an append or a proof of leadership. `at` is `None` if the outcome is
-    /// unknown.
+    /// Resumes a coordinator after its append or its leadership confirmation has ended. `at` is
+    /// `None` if the outcome is unknown.
     fn ended(&mut self, id: BrokerId, ticket: Ticket, at: Option<Offset>) -> Checked {
         let Some(waits) = self.coordinators.under_way.remove(&ticket.0) else {
             return Ok(());
@@ -400,7 +412,8 @@ impl World {
         }
     }
 
-    /// Reads the log up to the barrier, and begins to coordinate.
+    /// Loads the groups from the log up to offset `end`, and starts the coordinator. `end` is the
+    /// offset of the barrier, which is the first append of a new coordinator.
     fn read_groups(&mut self, id: BrokerId, term: LeaderEpoch, end: Offset) {
         let Some(partition) = self.groups_partition() else {
             return;
@@ -466,9 +479,9 @@ impl World {
             groups: Some(groups),
         }) = held
         else {
-            // This broker is not the coordinator, or is still loading the log. Reject new requests
-            // and ignore all other inputs. Requests from an earlier term already got a response
-            // when that term ended.
+            // This broker is not the coordinator, or is still loading the log. Reject new requests.
+            // All other inputs can be ignored, because any request from an earlier leader epoch
+            // already got its response when that epoch ended.
             return match input {
                 Input::Request { ticket, .. } => {
                     self.member_answered(ticket, Err(pubsub_core::group::GroupError::Unavailable))

@@ -1,6 +1,8 @@
-//! The disk of one simulated broker. The promise file, which holds the election state, is synced
-//! immediately, while record writes complete later and in order. A crash keeps a prefix of the
-//! record writes, and that prefix includes every write that was reported as synced.
+//! The disk of one simulated broker. Writes to the promise file, which holds the election state,
+//! are synced immediately. Record writes are queued, and are synced later in order.
+//!
+//! A crash discards some of the newest record writes, but never a write that was reported as
+//! synced.
 
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{
@@ -15,32 +17,33 @@ use std::collections::{BTreeMap, VecDeque};
 /// One replica's log as bytes on a disk.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// Highest leader epoch adopted.
+    /// The highest leader epoch that the replica has adopted.
     pub leader_epoch: LeaderEpoch,
-    /// First offset.
+    /// The offset of the first record in the log.
     pub log_start: Offset,
-    /// Next offset.
+    /// The offset that the next record will get.
     pub log_end: Offset,
-    /// High watermark as written.
+    /// The high watermark that was last written to disk.
     pub high_watermark: Offset,
     /// Start offset of each leader epoch, ascending.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// Whole batches, contiguous.
+    /// The log's batches in offset order, without gaps.
     pub batches: Vec<Batch>,
     /// The stored state of idempotent producers.
     pub producers: Vec<ProducerBatch>,
     /// The stored state of transactions.
     pub transactions: Vec<TransactionBatch>,
-    /// The newest leader whose log this log is known to match.
+    /// Identifies the most recent leader whose log this replica's log is known to match.
     pub verified: Verified,
 }
 
 impl Log {
-    /// Applies one write, in the order of its fields.
+    /// Applies one write. The parts of the write are applied in the order in which `ReplicaWrite`
+    /// declares its fields.
     ///
     /// # Errors
-    /// Describes the inconsistency: a torn batch, a gap, or a log end that does not match the
-    /// batches. The log is then partly modified.
+    /// Fails if the write would split a batch, leave a gap, or set a log end that does not match
+    /// the batches. The log may be partly modified after an error.
     pub fn apply(&mut self, write: &ReplicaWrite) -> Result<(), String> {
         if let Some(to) = write.truncate_to {
             self.truncate(to)?;
@@ -76,8 +79,8 @@ impl Log {
                 self.log_end, write.log_end
             ));
         }
-        // The real store persists the high watermark only occasionally, unless something else
-        // changes too.
+        // Imitate the real store. When a write only appends records, the store persists the high
+        // watermark only occasionally.
         let grew = (self.leader_epoch, self.log_start) == (write.leader_epoch, write.log_start);
         if !grew
             || write.truncate_to.is_some()
@@ -137,7 +140,7 @@ impl Log {
 /// One volume.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// The promise file as synced.
+    /// The synced contents of the promise file, which holds the broker's election state.
     pub hard: Hard,
     /// The logs that survive a crash.
     pub durable: BTreeMap<TopicPartition, Log>,

@@ -17,9 +17,10 @@ use pubsub_core::wire::admin::TopicPatch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The time within which a healed cluster must fully recover, in milliseconds (V1).
+/// The time within which the cluster must fully recover after all faults have ended, in
+/// milliseconds (V1).
 pub const HEAL_MS_MAX: u64 = 10_000;
-/// Longest time that a healed cluster may take to acknowledge one publish.
+/// The longest time that a recovered cluster may take to acknowledge one publish, in milliseconds.
 pub const CONVERGE_MS: u64 = 3_000;
 
 impl World {
@@ -32,10 +33,10 @@ impl World {
         Err(Stop)
     }
 
-    /// Aborts the run unless `holds`.
+    /// Aborts the run with a violation of `invariant` if `holds` is false.
     ///
     /// # Errors
-    /// [`Stop`] if it does not hold.
+    /// [`Stop`] if `holds` is false.
     pub fn expect(
         &mut self,
         holds: bool,
@@ -146,7 +147,8 @@ impl World {
         }
     }
 
-    /// Sets whether writes to a broker's promise file fail, as on a full disk.
+    /// Sets whether writes to a broker's promise file (its stored election state) fail, as on a
+    /// full disk.
     pub fn promises_full(&mut self, id: BrokerId, full: bool) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.promises_full = full;
@@ -204,8 +206,8 @@ impl World {
         self.reschedule(id);
     }
 
-    /// Returns the batches that a reader of one replica gets at `from`: whole batches below that
-    /// replica's high watermark.
+    /// Returns the batches that a reader gets when it reads from offset `from` on broker `id`.
+    /// These are the whole batches below the high watermark of that broker's replica.
     pub(crate) fn readable(
         &self,
         id: BrokerId,
@@ -234,8 +236,8 @@ impl World {
             .collect()
     }
 
-    /// Passes a peer list from discovery to a broker. Listed peers are added, and absent ones are
-    /// not removed.
+    /// Simulates the discovery service sending a peer list to a broker. The broker adds the listed
+    /// peers to the peers that it knows, and keeps known peers that are missing from the list.
     pub fn discover(&mut self, id: BrokerId, map: &[BrokerId]) {
         let known = self.network.known.entry(id).or_default();
         if self.setup.weakened.contains(&Weakening::DiscoveryReplaces) {
@@ -264,7 +266,8 @@ impl World {
         );
     }
 
-    /// Sends an admin request to a broker; `None` if its process is down.
+    /// Sends an admin request to a broker. Returns the request's ticket, or `None` if the broker is
+    /// down.
     pub fn admin(&mut self, id: BrokerId, command: Command) -> Option<Ticket> {
         let process = self.nodes.get(&id)?.process.as_ref()?.serial;
         let ticket = self.clients.ticket();
@@ -329,7 +332,8 @@ impl World {
                 None => {}
             }
             if let (None, None, Some(controller)) = (asked, created, world.controller()) {
-                // A rejection is final for a topic id, so each attempt uses a new id.
+                // Use a new topic id for each attempt. Once the creation of an id has been
+                // rejected, no topic with that id may ever exist.
                 let command = world.new_topic(name, partitions, factor, min_isr);
                 asked = world.admin(controller, command);
             }
@@ -347,8 +351,8 @@ impl World {
         }
     }
 
-    /// Publishes one record through a broker, whether or not it leads the partition; `None` if its
-    /// process is down.
+    /// Sends a publish of one record to broker `id`, even if that broker does not lead the
+    /// partition. Returns the request's ticket, or `None` if the broker is down.
     pub fn publish(
         &mut self,
         id: BrokerId,
@@ -359,8 +363,8 @@ impl World {
         self.publish_sized(id, partition, acks, filler)
     }
 
-    /// Publishes one record with `filler` bytes after its unique prefix. Returns `None` if the
-    /// process is down.
+    /// Publishes one record, whose value is a unique id followed by `filler` bytes of padding.
+    /// Returns `None` if the broker is down.
     pub fn publish_sized(
         &mut self,
         id: BrokerId,
@@ -439,7 +443,7 @@ impl World {
     /// time, keeps every acknowledged record, and accepts new records (V1, R1).
     ///
     /// # Errors
-    /// [`Stop`] if it does not.
+    /// [`Stop`] if any of these checks fails.
     pub fn heal_and_converge(&mut self) -> Flow {
         self.network.heal();
         self.network.no_rule();
@@ -455,7 +459,8 @@ impl World {
             self.promises_full(*id, false);
             self.inject(*id, control::Input::Storage { healthy: true });
             if self.nodes[id].stopping {
-                // A broker that is shutting down would exit later, while others rely on it.
+                // Finish a pending shutdown now, and restart the broker. Otherwise the broker would
+                // exit in the middle of the recovery, when the other brokers rely on it.
                 self.kill(*id);
             }
             self.start(*id);
@@ -486,7 +491,8 @@ impl World {
                 .is_none_or(|entry| self.is_lost(&entry, *min_isr));
             if !lost && !self.logs.is_excused(*partition, *min_isr) {
                 let offset = self.publish_until(*partition, CONVERGE_MS)?;
-                // A deletion that was requested before the faults ended may take effect only now.
+                // An unacknowledged publish is acceptable if the topic has been deleted. A deletion
+                // that was requested before the faults ended may have taken effect only now.
                 if offset.is_none() && !self.metadata.is_tombstoned(partition.topic) {
                     return self.unserved(*partition, CONVERGE_MS);
                 }
@@ -511,9 +517,10 @@ impl World {
         }
     }
 
-    /// Returns the peers that a broker knows after the faults end. Healing does not restore peers
-    /// that an incorrect discovery response removed, so a broker's only protection is to merge peer
-    /// lists instead of replacing them.
+    /// Returns the peers that a broker knows after the faults end, which are the same peers that it
+    /// knew before. If an incorrect discovery response made the broker forget a peer, that peer
+    /// stays forgotten. The cluster therefore recovers only if brokers merge peer lists instead of
+    /// replacing them.
     fn known_after_healing(&self, id: BrokerId) -> std::collections::BTreeSet<BrokerId> {
         self.network.known.get(&id).cloned().unwrap_or_default()
     }

@@ -1,6 +1,7 @@
-//! Random fault mixes. The faults in a mix determine which bugs it can find. The ordinary mix has
-//! faults that are common in production. The storm mixes concentrate on the rare interleavings that
-//! matter for elections or replication.
+//! Random fault mixes, which are scripts that inject a random sequence of faults. The kinds of
+//! fault in a mix determine which bugs the mix can find. The `ordinary` mix has faults that are
+//! common in production. The "storm" mixes concentrate on the rare event orders that matter for
+//! elections or replication.
 
 use super::world::{Flow, World};
 use pubsub_core::control::Input;
@@ -98,8 +99,8 @@ fn discovery_lies(world: &mut World, one: BrokerId) {
     world.discover(one, &map);
 }
 
-/// One broker sends another a bogus gossip entry about a third broker or itself. The entry is newer
-/// than all known ones.
+/// Makes one broker send a false gossip entry to another broker. The entry describes a random
+/// broker, which may be the sender, and appears newer than every real entry for that broker.
 fn gossip_lies(world: &mut World, one: BrokerId, other: BrokerId) {
     let about = someone(world);
     let entry = GossipEntry {
@@ -140,8 +141,8 @@ pub(super) fn restart(world: &mut World, id: BrokerId) {
     world.start(id);
 }
 
-/// Injects instant restarts, links that go up or down every 100 ms, delays of up to 800 ms, stopped
-/// controllers and forced probes.
+/// Injects faults that stress elections: instant restarts, links that go up or down every 100 ms,
+/// delays of up to 800 ms, stopped controllers, and false reports that peers are unreachable.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.

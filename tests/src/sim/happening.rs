@@ -15,7 +15,7 @@ pub(crate) enum Happening {
     Packet(Packet),
     /// A connection was refused.
     Refused { process: u64, peer: BrokerId },
-    /// A push completes. `reply` is `None` if it timed out.
+    /// A replication request (a push) completes. `reply` is `None` if the request timed out.
     PushEnds {
         process: u64,
         from: BrokerId,
@@ -26,7 +26,8 @@ pub(crate) enum Happening {
     ControlTick { process: u64 },
     /// A tick of the replicas is due.
     ReplicasTick { process: u64 },
-    /// A tick of the health monitor and of the contact rules is due.
+    /// A tick is due for the health monitor and for the state machine that detects whether the
+    /// broker is cut off.
     HealthTick { process: u64 },
     /// A slow write of election state completes. The write is the first of `actions`.
     Persisted {
@@ -51,7 +52,8 @@ pub(crate) enum Happening {
         process: u64,
         input: Box<GroupInput>,
     },
-    /// A transaction request arrives at the broker's current process, whichever that is.
+    /// A transaction request arrives at a broker. It is delivered to whichever process the broker
+    /// is running at that time, even after a restart.
     Transactions(Box<transactors::Message>),
     /// The clients perform an operation.
     Workload,

@@ -1,5 +1,5 @@
-//! Partial broker failures: health monitors, notices, slow disks, and logs that lose their latest
-//! writes.
+//! Simulates brokers that fail only in part. This covers slow disks, logs that lose their latest
+//! writes, and the brokers' health monitors with the one-way messages (notices) that they exchange.
 
 use super::checks::Checked;
 use super::disk::Log;
@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 type Logs = BTreeMap<TopicPartition, Log>;
 
 impl World {
-    /// Makes every sync of a broker take `ms`, for records, election state and the disk probe. 0
-    /// restores the normal speed.
+    /// Makes every disk sync of a broker take `ms` milliseconds. This applies to records, to the
+    /// election state and to the health monitor's disk probe. A value of 0 restores the normal
+    /// speed.
     pub fn slow_syncs(&mut self, id: BrokerId, ms: u64) {
         self.disk_delay(id, (ms + 1, ms + 4));
         self.nodes

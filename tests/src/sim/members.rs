@@ -19,32 +19,34 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::limits::GROUP_SESSION_MS;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many consumers there are at a time; the topic has two partitions at most.
+/// The number of consumers that exist at any time. It exceeds the number of partitions in a topic,
+/// which is at most two.
 const MEMBERS: usize = 3;
 /// The topics that the group reads, if a run creates them.
 const TOPICS: [&str; 2] = ["orders", "returns"];
 /// How long a consumer waits for a response, in milliseconds.
 const TIMEOUT_MS: u64 = 3_000;
-/// How long a consumer can rely on owning an assigned partition, in milliseconds from the time it
-/// sent its request. This is shorter than the session timeout, because a coordinator's clock may
-/// run 5% fast.
+/// How long a consumer can rely on owning an assigned partition, in milliseconds. The time starts
+/// when the consumer sends the request that returns the assignment. It is shorter than the session
+/// timeout, because a coordinator's clock may run 5% fast.
 const LEASE_MS: u64 = GROUP_SESSION_MS * 9 / 10;
-/// The deadline for processing all records. The sessions of dead consumers must expire first,
-/// possibly on a coordinator that has just started.
+/// The time that the consumers get to process all remaining records, in milliseconds. It spans
+/// several session timeouts, because the sessions of dead consumers must expire first, and a
+/// coordinator that has just started restarts those timeouts.
 const FINISH_MS: u64 = 3 * GROUP_SESSION_MS;
 
-/// One incarnation of a consumer.
+/// One consumer process. When it exits, a new `Member` with another name replaces it.
 #[derive(Clone, Debug, Default)]
 struct Member {
     name: String,
-    /// Its epoch in each topic that it has joined.
+    /// The consumer's member epoch in each topic that it has joined.
     epochs: BTreeMap<TopicId, u64>,
-    /// The partitions that it reads, with the next offset of each.
+    /// The partitions that the consumer reads, with the next offset of each.
     owned: BTreeMap<TopicPartition, Offset>,
-    /// For each topic, the time until which its ownership of its partitions is guaranteed.
+    /// For each topic, the time until which the consumer is guaranteed to own its assigned
+    /// partitions.
     leases: BTreeMap<TopicId, u64>,
-    /// The ticket of the request that it is waiting for, and the time at which it sent that
-    /// request.
+    /// The id (ticket) and the send time of the consumer's pending request, if it has one.
     waiting: Option<(u64, u64)>,
     rests_until: u64,
     kafka: Option<kafka::Client>,
@@ -73,7 +75,8 @@ struct Ask {
     name: String,
     what: Asked,
     sent: u64,
-    /// The offsets that had been reported to any consumer before the request.
+    /// For each partition, the highest committed offset that had been reported to any consumer
+    /// before this request was sent.
     told: BTreeMap<TopicPartition, i64>,
 }
 
@@ -87,9 +90,10 @@ pub struct Members {
     processed: BTreeMap<TopicPartition, BTreeSet<Offset>>,
     /// The group's committed state and its checks.
     pub checks: GroupChecks,
-    /// Commits that were acknowledged.
+    /// The number of offset commits that were acknowledged.
     pub commits: u64,
-    /// Requests that were rejected because their sender had lost its membership or partition.
+    /// The number of requests that were rejected because their sender was no longer a member or no
+    /// longer owned the partition.
     pub fenced: u64,
     /// The state for consumers that are Kafka clients.
     pub kafka: kafka::KafkaSide,
@@ -149,8 +153,8 @@ impl Members {
         *told = offset.max(*told);
     }
 
-    /// Checks that no other member holds a valid lease on a partition that this member believes it
-    /// owns.
+    /// Checks that the partitions of `topic` that consumer `which` believes it owns are not also
+    /// owned by another consumer whose lease is still valid.
     fn exclusive(&self, which: usize, topic: TopicId, now: u64) -> Checked {
         let member = &self.list[which];
         let is_sure = |other: &Member| other.leases.get(&topic).is_some_and(|lease| *lease > now);
@@ -202,7 +206,8 @@ impl World {
         }
     }
 
-    /// A consumer joins, sends a heartbeat, reads or commits, unless it is waiting for a response.
+    /// Makes consumer `which` join, send a heartbeat, read or commit. Does nothing while the
+    /// consumer is waiting for a response.
     pub(crate) fn member_acts(&mut self, which: usize) {
         self.members.fill();
         let member = &mut self.members.list[which];
@@ -231,8 +236,9 @@ impl World {
 
     fn member_joins(&mut self, which: usize) {
         let topics = self.shared_topics();
-        // Don't draw a random number if there is only one topic, so that recorded seeds still
-        // produce the same runs.
+        // Don't draw a random number if there is only one topic. An extra draw would change the
+        // rest of the random sequence, and the seeds recorded in regression tests would no longer
+        // reproduce their runs.
         let topic = if topics.len() > 1 {
             self.rng.pick(&topics)
         } else {
@@ -287,9 +293,9 @@ impl World {
         ticket
     }
 
-    /// Looks up the coordinator in a random broker's image, and sends the request there.
-    /// Occasionally, or if that broker knows no coordinator, sends the request to that broker
-    /// instead.
+    /// Picks a random broker, looks up the group coordinator in that broker's image, and sends the
+    /// request to the coordinator. Sends the request to the picked broker itself if its image names
+    /// no coordinator, and also occasionally at random.
     pub(crate) fn send_to_coordinator(
         &mut self,
         after_ms: u64,
@@ -388,8 +394,8 @@ impl World {
         Some((ticket, request.envelope))
     }
 
-    /// A consumer's process exits, possibly with its last commit still in flight. A consumer with a
-    /// new name replaces it.
+    /// Simulates the crash of a consumer. Its last offset commit may still be in flight, and arrive
+    /// up to 15 seconds later. A consumer with a new name replaces the crashed one.
     fn member_dies(&mut self, which: usize) {
         if self.members.list[which].kafka.is_some() {
             return self.kafka_exits(which, false);

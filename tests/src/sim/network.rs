@@ -36,7 +36,7 @@ pub enum Body {
         push: u64,
         /// The process that sent the request.
         process: u64,
-        /// The id that the responding process gave the request.
+        /// The id that the responding process assigned to the request when it received it.
         request: RequestId,
         reply: ReplicateReply,
     },
@@ -56,7 +56,7 @@ pub struct Packet {
     pub body: Body,
 }
 
-/// What a script does to a packet.
+/// The decision of a scenario's network rule about one packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The packet is delivered normally.
@@ -74,9 +74,9 @@ type Rule = Rc<dyn Fn(&Packet) -> Verdict>;
 /// The network's present state.
 pub struct Network {
     cuts: BTreeSet<(BrokerId, BrokerId)>,
-    /// Packets lost, per mille.
+    /// How many packets out of a thousand are lost.
     pub loss: u64,
-    /// Packets delivered twice, per mille.
+    /// How many packets out of a thousand are delivered twice.
     pub duplicates: u64,
     /// The minimum and maximum latency, in milliseconds.
     pub delay: (u64, u64),
@@ -84,7 +84,8 @@ pub struct Network {
     held: Vec<Packet>,
     /// For each broker, the peers whose addresses it knows.
     pub known: BTreeMap<BrokerId, BTreeSet<BrokerId>>,
-    /// Maps a broker to the other broker that now has its address.
+    /// Addresses that have been reused by another broker. Packets for the broker in the key are
+    /// delivered to the broker in the value.
     pub reused: BTreeMap<BrokerId, BrokerId>,
     /// The number of packets that reached the wrong broker.
     pub misdirected: u64,
@@ -142,7 +143,8 @@ impl Network {
         self.reused.get(&of).copied().unwrap_or(of)
     }
 
-    /// Ends all network faults. A script's rule and held packets remain.
+    /// Ends all network faults. The packet rule that the scenario installed stays in effect, and
+    /// packets that the rule is holding are not released.
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.reused.clear();
@@ -176,8 +178,8 @@ impl Network {
         &self.held
     }
 
-    /// Applies the script's rule, and holds the packet or a copy if the verdict requires it.
-    /// Returns whether to deliver the packet.
+    /// Applies the scenario's packet rule to a packet. If the verdict is `Hold` or `Copy`, stores a
+    /// copy of the packet for later release. Returns whether to deliver the packet now.
     pub(crate) fn judge(&mut self, packet: &Packet) -> bool {
         let verdict = self
             .rule
@@ -189,8 +191,8 @@ impl Network {
         matches!(verdict, Verdict::Pass | Verdict::Copy)
     }
 
-    /// Returns the delay of each copy of a packet, in milliseconds. The list is empty if the packet
-    /// is lost.
+    /// Decides randomly how a packet is delivered. Returns the delay of each delivery in
+    /// milliseconds: none if the packet is lost, two if it is duplicated, and otherwise one.
     pub(crate) fn ways(&self, rng: &mut Rng) -> Vec<u64> {
         if rng.chance(self.loss) {
             return Vec::new();

@@ -18,9 +18,10 @@ pub struct Clock {
     started: u64,
     /// Milliseconds gained or lost per second.
     drift: i64,
-    /// The total time frozen, including the rest of the current freeze.
+    /// The total time for which the clock has been stopped, in milliseconds. If the clock is
+    /// stopped now, this includes the part of the stop that is still in the future.
     frozen: u64,
-    /// When the current freeze ends, or the last one ended.
+    /// The simulated time at which the clock resumes, or at which it last resumed.
     frozen_until: u64,
 }
 
@@ -43,7 +44,7 @@ impl Clock {
         self.base + passed.saturating_mul(self.rate()) / 1_000
     }
 
-    /// Returns the first time at which the clock shows `local` or more.
+    /// Returns the earliest simulated time at which this clock shows `local` or later.
     pub fn global(&self, local: u64) -> u64 {
         let passed = local
             .saturating_sub(self.base)
@@ -82,14 +83,15 @@ pub struct Process {
     pub control: Control,
     pub replicas: Replicas,
     pub monitor: Monitor,
-    /// Its contact with the other brokers.
+    /// The state machine that detects whether this process is cut off from the other brokers.
     pub contact: Contact,
-    /// The start time of its current disk probe or, if none is running, of the next one.
+    /// The start time of the process's current disk probe. If no probe is running, the start time
+    /// of the next probe.
     pub probe_at: u64,
     /// Whether it refuses new client connections.
     pub at_connection_limit: bool,
-    /// The inputs that have arrived while its control plane waits for a slow write. `None` if it is
-    /// not waiting.
+    /// The inputs that have arrived while the process's control plane waits for a slow write.
+    /// `None` if the control plane is not waiting.
     pub backlog: Option<Vec<control::Input>>,
     pub clock: Clock,
     /// The epoch and version of the image that it has applied.
@@ -98,19 +100,21 @@ pub struct Process {
     pub control_tick: Option<u64>,
     /// When its replicas' next tick is scheduled.
     pub replicas_tick: Option<u64>,
-    /// The arrival time of the latest message between its own state machines. Later messages are
-    /// not scheduled before this time, which keeps them in order.
+    /// The arrival time of the latest message from one of this process's state machines to another.
+    /// A later message is never scheduled before this time, so the messages arrive in order.
     pub inner_at: u64,
-    /// Pushes that wait for their response.
+    /// For each follower, the id of the replication request (push) whose response this process is
+    /// waiting for.
     pub outstanding: BTreeMap<BrokerId, u64>,
-    /// Requests that wait for this process's response, with the sending broker, its process and the
-    /// push id.
+    /// The replication requests that this process has received but not yet responded to. Each value
+    /// is the sending broker, the serial number of the sender's process, and the sender's id for
+    /// the request.
     pub asked: BTreeMap<RequestId, (BrokerId, u64, u64)>,
     /// The replica views that it exposes to readers.
     pub views: BTreeMap<TopicPartition, ReplicaView>,
     /// The groups that it coordinates.
     pub groups: Option<Coordinated>,
-    /// The broker epoch of its last observed registration.
+    /// The broker epoch from this process's most recently observed registration.
     pub broker_epoch: BrokerEpoch,
 }
 
@@ -123,7 +127,7 @@ pub struct Node {
     pub process: Option<Process>,
     /// No event reaches the process before this time.
     pub paused_until: u64,
-    /// Drift of its clock, per mille.
+    /// The drift of the broker's clock, in milliseconds per second.
     pub drift: i64,
     /// The range of feature levels that its release supports.
     pub versions: (u16, u16),
@@ -131,13 +135,14 @@ pub struct Node {
     pub stopping: bool,
     /// An earlier snapshot of its volume.
     pub copy: Option<Disk>,
-    /// Whether its volume was restored from the snapshot in `copy`, and no process has registered
-    /// with the controller since.
+    /// Whether the broker's volume was restored from the snapshot in `copy`, and the broker has not
+    /// registered with the controller since then.
     pub old_copy: bool,
-    /// Whether writes to its promise file fail because the disk is full. A process that has to
-    /// write to the file exits.
+    /// Whether writes to the broker's promise file (its stored election state) fail because the
+    /// disk is full. The broker's process exits when such a write fails.
     pub promises_full: bool,
-    /// How long its syncs of election state and its disk probes take.
+    /// How long it takes the broker to sync its election state or to probe its disk, in
+    /// milliseconds.
     pub sync_ms: u64,
     /// Whether its disk has silently lost synced records.
     pub has_lost_writes: bool,

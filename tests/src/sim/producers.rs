@@ -1,6 +1,7 @@
-//! Idempotent producers. Each has one batch in flight per partition, and resends it, sometimes
-//! concurrently, until it is acknowledged or abandoned. The committed log must contain every
-//! sequence at most once, and in order (P1).
+//! Simulated idempotent producers. Each producer has one batch in flight per partition. It resends
+//! that batch until the batch is acknowledged or abandoned, sometimes while an earlier attempt is
+//! still pending. The committed log must contain every sequence number at most once, and in order
+//! (P1).
 
 use super::checks::logs::Extended;
 use super::checks::{Checked, ensure};
@@ -23,7 +24,7 @@ const PRODUCERS: usize = 3;
 struct Lane {
     epoch: u16,
     next_sequence: u32,
-    /// The in-flight batch, and the publish tickets of its records.
+    /// The in-flight batch, and the unique id (ticket) of each of its records.
     batch: Option<(Batch, Vec<u64>)>,
     /// The attempts that have no response yet.
     waiting: BTreeSet<u64>,
@@ -35,7 +36,7 @@ struct Try {
     which: usize,
     partition: TopicPartition,
     producer: Producer,
-    /// Whether an earlier attempt had already committed its records.
+    /// Whether the batch was already committed, by an earlier attempt, when this attempt was sent.
     committed: bool,
 }
 
@@ -49,7 +50,7 @@ pub struct Producers {
     committed: BTreeMap<(TopicPartition, Uuid), (u16, u32, Offset)>,
     /// The number of attempts that the leader reported as duplicates.
     pub duplicates: u64,
-    /// The last error for an in-flight batch.
+    /// The most recent error response that any producer received for its in-flight batch.
     pub last_error: Option<AppendError>,
 }
 
@@ -119,7 +120,7 @@ impl Producers {
             .as_ref()
             .is_some_and(|(batch, _)| batch.producer() == Some(producer));
         if !current {
-            // This is a late response for a batch that was already settled or abandoned.
+            // Ignore this late response. The producer has already finished or abandoned the batch.
             return Ok(Vec::new());
         }
         let appended = match result {
@@ -178,8 +179,8 @@ impl World {
         let gives_up = self.rng.chance(20);
         let lane = self.producers.lanes.entry((which, partition)).or_default();
         if lane.batch.is_some() && gives_up {
-            // The abandoned batch may or may not be stored, so the sequence cannot continue in this
-            // epoch.
+            // The producer abandons the batch. It does not know whether the batch was stored, so it
+            // cannot know its next sequence number, and must start a new producer epoch.
             *lane = Lane {
                 epoch: lane.epoch + 1,
                 ..Lane::default()
@@ -306,8 +307,8 @@ impl World {
         Ok(true)
     }
 
-    /// Resends every in-flight batch until it is acknowledged. A producer that keeps retrying ends
-    /// up with exactly one stored copy.
+    /// Resends every in-flight batch until it is acknowledged. Despite the retries, each batch must
+    /// be stored exactly once.
     ///
     /// # Errors
     /// [`super::world::Stop`] if an invariant broke, or V1 if a batch is not acknowledged in time.
@@ -317,7 +318,8 @@ impl World {
             .into_iter()
             .filter(|(_, partition)| living.contains(partition))
         {
-            // Attempts that were lost in a crash never get a response.
+            // Stop waiting for the pending attempts, because an attempt that was lost in a broker
+            // crash never gets a response.
             self.lose_answers(which, partition);
             let done = self.run_until(CONVERGE_MS, |world| {
                 let idle = world.producers.lanes[&(which, partition)]

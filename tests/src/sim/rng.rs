@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-/// A small seeded generator (SplitMix64). It must never change, because recorded seeds depend on
-/// its sequence.
+/// A small seeded random number generator (SplitMix64). The algorithm must never change, because
+/// the seeds recorded in regression tests reproduce their runs only with this exact sequence.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 

@@ -47,7 +47,7 @@ const fn three_of_five(name: &'static str, script: Script) -> Scenario {
     }
 }
 
-/// Random mixes.
+/// The scenarios that inject a random sequence of faults.
 pub const MIXES: [Scenario; 9] = [
     three("ordinary_3", faults::ordinary),
     Scenario {
@@ -73,7 +73,8 @@ pub const MIXES: [Scenario; 9] = [
     three("damage_storm", damage::damage_storm),
 ];
 
-/// The named scenarios that break naive designs.
+/// The scripted scenarios. Each one reproduces a situation in which a simpler design of the
+/// protocol would fail.
 pub const NAMED: [Scenario; 94] = [
     three(
         "split_brain_classic_bully",

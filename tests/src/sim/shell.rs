@@ -1,5 +1,6 @@
-//! The simulated shell of a broker. It passes inputs to the state machines and performs their
-//! actions in order. It makes no decisions, and reports everything that it observes to the checks.
+//! The simulated shell of a broker. The shell passes inputs to the state machines and performs
+//! their actions in order. It makes no decisions itself, and reports everything that it observes to
+//! the invariant checks.
 
 use super::checks::transactions::view_matches;
 use super::checks::{Checked, ensure};
@@ -11,7 +12,7 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, ReplicaView, RequestId};
 use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest, misdirected};
 
-/// How long a leader waits for the response to a push, in milliseconds.
+/// How long a leader waits for the response to a replication request (a push), in milliseconds.
 const PUSH_TIMEOUT_MS: u64 = 1_000;
 /// The wall clock time at the start of a run, in milliseconds since the Unix epoch.
 const WALL_START_MS: i64 = 1_790_000_000_000;
@@ -43,8 +44,9 @@ impl World {
                 },
             );
         }
-        // Check all actions first, because the state machine's decisions count even if the process
-        // dies while performing them.
+        // Check the invariants for all actions before performing any of them. The process may crash
+        // partway through the actions, and a wrong decision of the state machine must be detected
+        // even then.
         for action in &actions {
             self.watch_replicas(id, serial, action)?;
         }
@@ -141,8 +143,8 @@ impl World {
             self.logs.hidden(id, partition);
             return Ok(());
         };
-        // Most views differ from the previous one only in the state of the followers. The log scan
-        // below is skipped for those.
+        // The log scan below is needed only if the replica's offsets or transactions have changed
+        // since its previous view. Most new views change only the state of the followers.
         let is_new = process
             .views
             .insert(partition, view.clone())
@@ -256,14 +258,14 @@ impl World {
             partition::Action::Notify { to, notice } => {
                 self.send_body(id, to, Body::Notice(notice))
             }
-            // These were already handled by `watch_replicas`.
+            // `watch_replicas` has already handled these two actions.
             partition::Action::Alarm { .. } | partition::Action::RecordsLost { .. } => {}
         }
         Ok(())
     }
 
-    /// Starts a sync of all queued writes, unless one is in flight. Writes that arrive during a
-    /// sync share the next one.
+    /// Starts a sync of all queued writes, unless a sync is already in progress. Writes that arrive
+    /// during a sync are all covered by the next sync.
     fn sync(&mut self, id: BrokerId, serial: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;

@@ -1,13 +1,14 @@
-//! Shrinks a failing run to make it easier to read. It removes as many faults as possible while the
-//! same invariant still breaks.
+//! Shrinks a failing run, so that its trace is easier to read. Shrinking removes as many faults as
+//! possible while the same invariant still breaks.
 //!
-//! The method is greedy delta debugging (Zeller and Hildebrandt, 2002): it tries to remove ever
-//! smaller chunks of the remaining faults.
+//! The method is greedy delta debugging (Zeller and Hildebrandt, 2002), which attempts to remove
+//! ever smaller chunks of the remaining faults.
 
 use super::{Run, Violation};
 use std::collections::BTreeSet;
 
-/// The maximum number of runs spent on one violation. Each takes a few milliseconds.
+/// The maximum number of simulation runs that are used to shrink one violation. Each run takes a
+/// few milliseconds.
 const RUNS_MAX: usize = 200;
 
 /// Returns the violation and trace of the smallest failing run that was found. A run without random
@@ -39,8 +40,8 @@ pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
                 kept = fewer;
             }
         }
-        // Removing a single fault may make others removable, so repeat that chunk size until
-        // nothing changes.
+        // Halve the chunk size after each pass. Once the size is 1, repeat the pass until it
+        // removes nothing, because removing one fault may make other faults removable.
         if size > 1 || kept.len() == before {
             size = if size == 1 {
                 0

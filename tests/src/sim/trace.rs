@@ -1,11 +1,11 @@
-//! The trace of a run: a hash of all events and, on a second, verbose run of the same seed, the
-//! last lines as text.
+//! The trace of a run. Every run computes a hash of all its events. A verbose run, which repeats
+//! the seed of an earlier run, also keeps the last events as lines of text.
 
 use pubsub_core::ids::BrokerId;
 use std::collections::VecDeque;
 
-/// The number of characters kept of each line, because whole images would bury the other lines. The
-/// hash covers the full line.
+/// The maximum number of characters that are kept of each trace line. Some lines contain a whole
+/// metadata image, and would make the trace unreadable. The hash covers the full line.
 const LINE_CHARS: usize = 400;
 
 /// The trace of a run.
@@ -27,8 +27,8 @@ impl Trace {
         }
     }
 
-    /// Records one event. In runs that keep no text, only `kind` and `number` represent its content
-    /// in the hash.
+    /// Records one event. If the run is not verbose, `text` is not called, so the hash covers only
+    /// the other arguments.
     pub(crate) fn note(
         &mut self,
         now: u64,

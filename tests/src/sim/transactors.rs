@@ -1,5 +1,6 @@
-//! Transactional producers of both versions of Kafka's protocol. They write to several partitions
-//! and a group, commit, abort, retry, stall, and keep running after they were replaced.
+//! Simulated transactional producers, which use version 1 or version 2 of Kafka's transaction
+//! protocol. They write to several partitions and commit offsets for a group. They commit, abort,
+//! retry and stall, and keep running after another producer has replaced them.
 
 mod delivery;
 mod readers;
@@ -31,21 +32,23 @@ const PRODUCERS_MAX: usize = 3;
 const RETRY_MS: u64 = 150;
 /// The minimum and maximum transaction timeout, in milliseconds.
 const TIMEOUT_MS: (u64, u64) = (1_000, 5_000);
-/// The number of partitions that offsets are committed for. It is small, so that later commits
-/// overwrite earlier ones.
+/// The number of partitions for which transactions commit consumer group offsets. The number is
+/// small, so that later offset commits overwrite earlier ones.
 const OFFSETS: u64 = 4;
 
-/// One incarnation of a producer.
+/// One producer process. Several such processes may use the same transactional id.
 #[derive(Debug)]
 struct Transactor {
     name: usize,
-    /// Whether it uses version 2, which adds participants implicitly and has an epoch for each
-    /// transaction.
+    /// Whether the producer uses version 2 of Kafka's transaction protocol. In version 2, a write
+    /// implicitly adds its partition or group to the transaction, and each transaction has a new
+    /// producer epoch.
     raises_epoch: bool,
     producer: Option<ProducerEpoch>,
     sequences: BTreeMap<TopicPartition, i32>,
     stage: Stage,
-    /// Counts its requests, excluding retries. A response to an earlier request is ignored.
+    /// The number of the producer's current request. A retry keeps the same number. The producer
+    /// ignores responses to requests with an earlier number.
     step: u64,
     rests_until: u64,
 }
@@ -54,16 +57,18 @@ struct Transactor {
 enum Stage {
     Init,
     Ready,
-    /// `writes` holds the writes that are not acknowledged yet, and the producer is sending the
-    /// last of them. In version 1, it first adds that write's partition or group to the
+    /// The producer is sending the writes of a transaction. `writes` holds the writes that are not
+    /// acknowledged yet, and the last element is the write being sent. In version 1 of the
+    /// transaction protocol, the producer first adds that write's partition or group to the
     /// transaction.
     Writing {
         index: usize,
         writes: Vec<Write>,
         is_added: bool,
     },
-    /// The producer is committing or aborting. If `is_clean` is false, a write has an unknown
-    /// outcome, so a version 1 producer needs a new epoch afterwards.
+    /// The producer is committing or aborting. `is_clean` is false if one of the transaction's
+    /// writes has an unknown outcome. In that case, a producer that uses version 1 of the
+    /// transaction protocol needs a new epoch afterwards.
     Ending {
         index: usize,
         commits: bool,
@@ -78,22 +83,25 @@ enum Write {
     Offset(u32),
 }
 
-/// All transactional producers, and the requests for them that are in flight.
+/// All transactional producers, and the in-flight requests that belong to their transactions.
 #[derive(Debug, Default)]
 pub(crate) struct Transactors {
-    /// The partitions that they write to. Empty in a run without transactions.
+    /// The partitions that the transactional producers write to. Empty in a run without
+    /// transactions.
     partitions: Vec<TopicPartition>,
     lives: u64,
     list: BTreeMap<u64, Transactor>,
     /// The highest producer epoch that was issued for each transactional id.
     epochs: [u16; NAMES],
-    /// The purpose of each in-flight ticket, and whether its response will be lost.
+    /// For each in-flight request, keyed by its id (ticket): what the request is for, and whether
+    /// the simulator will drop its response.
     purposes: BTreeMap<u64, (Purpose, bool)>,
     writers: BTreeMap<u64, Writer>,
     /// Whether client faults are enabled: requests are lost, repeated and delayed, and producers
     /// give up.
     is_fallible: bool,
-    /// For each transactional id, whether the last read of its group found no pending offsets.
+    /// For each transactional id, whether its consumer group had no pending offsets when it was
+    /// last read. An offset is pending until the transaction that wrote it ends.
     is_settled: [bool; NAMES],
     pub(crate) checks: TransactionChecks,
 }
@@ -116,7 +124,8 @@ impl Transactors {
         self.partitions.contains(&partition)
     }
 
-    /// Returns whether a producer is about to commit, or waits for the response to that.
+    /// Returns whether any producer is about to send a commit request, or is waiting for the
+    /// response to a commit request.
     pub(crate) fn is_committing(&self) -> bool {
         self.list
             .values()
@@ -145,7 +154,8 @@ impl Transactors {
         }
     }
 
-    /// Returns the producer, if it still waits for the response to this step.
+    /// Returns the producer with the serial number `life`, if it is still waiting for the response
+    /// to its request number `step`.
     fn waiting(&mut self, life: u64, step: u64) -> Option<&mut Transactor> {
         self.list
             .get_mut(&life)
@@ -386,8 +396,9 @@ impl World {
         self.send_to_groups(purpose, verify.envelope);
     }
 
-    /// Forwards a write that the coordinator has verified, whether or not its producer still waits
-    /// for it.
+    /// Sends a write to its partition leader or group, after the transaction coordinator has
+    /// verified the write. The write is sent even if its producer is no longer waiting for the
+    /// response.
     fn send_verified(
         &mut self,
         purpose: Purpose,
@@ -487,8 +498,10 @@ impl World {
             return;
         };
         match (purpose, error) {
-            // A fenced marker counts as written. Only a later transaction can have a higher
-            // producer epoch, so this transaction has already ended in the partition.
+            // If a marker is rejected because its producer is fenced, treat the marker as written.
+            // The rejection means that the partition has seen a higher producer epoch. Only a later
+            // transaction can have that epoch, so the marker's transaction has already ended in the
+            // partition.
             (
                 Purpose::Marker { writer, place },
                 None | Some(AppendError::ProducerFenced { .. }),
@@ -569,8 +582,9 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// Handles a rejected request. The producer first tries to abort, then to get a new epoch, and
-    /// then gives up.
+    /// Handles the rejection of a producer's request. After a rejected write, the producer attempts
+    /// to abort the transaction. After a rejected commit or abort, it requests a new epoch. If that
+    /// request is rejected too, the producer exits.
     fn step_refused(&mut self, life: u64, step: u64) {
         let next = match self
             .transactors
@@ -589,10 +603,12 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// Returns whether a version 1 producer has already moved on to a later request. Such an
-    /// outdated request is dropped: version 1 cannot distinguish a producer's transactions, so the
-    /// request could join or end the producer's next transaction. Requests that the coordinator has
-    /// already verified are not dropped, and may be delayed arbitrarily.
+    /// Returns whether request number `step` is outdated, because its producer uses version 1 of
+    /// the transaction protocol and has already sent a later request.
+    ///
+    /// The simulator drops outdated requests. Version 1 cannot distinguish between a producer's
+    /// transactions, so an outdated request could join or end the next transaction. Requests that
+    /// the coordinator has already verified are not dropped, and may be delayed arbitrarily.
     fn is_overtaken(&self, life: u64, step: u64) -> bool {
         let transactor = &self.transactors.list[&life];
         !transactor.raises_epoch && transactor.step != step

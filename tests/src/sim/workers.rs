@@ -1,8 +1,8 @@
-//! Workers that take single records of a topic, while their coordinators fail over. A finished
-//! record stays finished (W1). Records with the same key are processed one at a time, in order
-//! (W2).
+//! Simulated work queue workers, which reserve individual records of a topic while their
+//! coordinators fail over. A record that a worker has finished is never delivered again (W1).
+//! Records with the same key are processed one at a time, in order (W2).
 //!
-//! The topic itself is a constant list of keys, because only the coordinator is under test.
+//! Only the coordinator is under test, so the topic is simulated as a constant list of record keys.
 
 use super::checks::{Checked, ensure};
 use super::coordinators::GroupInput;
@@ -21,19 +21,21 @@ use uuid::Uuid;
 
 /// The topic that the workers process.
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x770b));
-/// The maximum number of records that one peek returns.
+/// The maximum number of records that one peek returns. A peek is the coordinator's request for the
+/// offsets and keys of the topic's next records.
 const FOUND_MAX: u64 = 20;
 /// The interval between a coordinator's ticks, in milliseconds.
 pub(crate) const TICK_MS: u64 = 250;
 /// The time within which all records must be finished or dead-lettered after the faults end, in
-/// milliseconds. It is long because a record held by a worker that disappeared is redelivered only
-/// after the 30-second acknowledgement timeout.
+/// milliseconds. The time is long because workers can disappear while they hold records. Each such
+/// record is redelivered only after the 30-second acknowledgement timeout.
 const FINISH_MS: u64 = 600_000;
 
 /// The request that a worker waits for.
 #[derive(Debug)]
 enum Asked {
-    /// A take, with the records that were already finished or dead-lettered when it was sent.
+    /// A request for new records (a take). The set contains the records that were already finished
+    /// or dead-lettered when the request was sent.
     Take(BTreeSet<Offset>),
     Done(Receipt),
     Other,
@@ -51,8 +53,8 @@ pub struct Workers {
     perhaps: BTreeSet<Offset>,
     /// Dead-lettered records.
     dead: BTreeSet<Offset>,
-    /// Whether workers still fail and disappear. While they do, the delays between attempts may add
-    /// up to more than [`FINISH_MS`].
+    /// Whether workers may still fail records or disappear. This must be `false` during the final
+    /// check, because the delays between repeated attempts could add up to more than [`FINISH_MS`].
     fallible: bool,
 }
 
@@ -61,7 +63,7 @@ impl Workers {
         &self.finished | &self.dead
     }
 
-    /// Whether there is any work.
+    /// Returns whether this run has records for workers to process.
     pub(crate) fn is_at_work(&self) -> bool {
         !self.keys.is_empty()
     }
@@ -74,8 +76,9 @@ impl Workers {
         })
     }
 
-    /// Checks the records returned by a take. A record must not be redelivered if it was finished
-    /// or dead-lettered before the take was sent.
+    /// Checks the records that a worker received in response to its request for records. `ended`
+    /// holds the records that were finished or dead-lettered before the request was sent, and none
+    /// of these may be delivered again.
     fn given(&self, worked: &Worked, ended: &BTreeSet<Offset>) -> Checked {
         for (receipt, _) in &worked.taken {
             let offset = receipt.offset;
@@ -111,7 +114,8 @@ impl World {
             .collect();
     }
 
-    /// A worker takes records, or reports the result of one that it holds.
+    /// Performs one random action of a worker. The worker either requests new records, or reports
+    /// the result of a record that it holds.
     pub(crate) fn random_worker(&mut self) {
         let ticket = self.clients.ticket();
         let count = u64::try_from(self.workers.held.len()).unwrap_or_default();
@@ -190,7 +194,8 @@ impl World {
         Ok(())
     }
 
-    /// Performs a coordinator's action on the workers' topic.
+    /// Performs an action of the coordinator that accesses the workers' topic, such as reading
+    /// record keys or writing a dead letter. Schedules the result as an input to the coordinator.
     pub(crate) fn serve_workers(
         &mut self,
         id: BrokerId,
@@ -231,7 +236,8 @@ impl World {
         self.give_coordinator(id, leader_epoch, after_ms, input);
     }
 
-    /// Passes an input to a coordinator after `after_ms`, if it is still in the same term.
+    /// Passes an input to the group coordinator on broker `id` after `after_ms` milliseconds. The
+    /// input is dropped if `leader_epoch` is no longer the coordinator's epoch by then.
     pub(crate) fn give_coordinator(
         &mut self,
         id: BrokerId,

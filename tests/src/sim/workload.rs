@@ -59,7 +59,8 @@ impl World {
         Some((asked, partition, leader))
     }
 
-    /// Publishes to the leader according to a random broker, or sometimes to that broker itself.
+    /// Picks a random broker, looks up a partition's leader in that broker's image, and publishes
+    /// to the leader. Occasionally publishes to the picked broker instead.
     fn random_publish(&mut self) {
         let Some((asked, partition, leader)) = self.ask_for_a_leader() else {
             return;
@@ -95,7 +96,8 @@ impl World {
             .views
             .iter()
             .filter(|(_, view)| view.role == Role::Leader);
-        // The group coordinator trims its log itself.
+        // Exclude the partition that stores the groups, because the group coordinator trims that
+        // log itself.
         let led = led.filter(|(partition, _)| !self.is_groups(**partition));
         let led: Vec<_> = led
             .map(|(partition, view)| (*partition, view.leader_epoch))
@@ -111,7 +113,8 @@ impl World {
             .into_iter()
             .flat_map(|log| &log.batches);
         let starts: Vec<_> = starts.map(Batch::base_offset).collect();
-        // Usually pick from the older half of the log, and sometimes from all of it.
+        // Choose the new log start. It usually comes from the older half of the log, and sometimes
+        // from anywhere in the log.
         let most = if self.rng.chance(100) {
             starts.len()
         } else {
@@ -135,7 +138,8 @@ impl World {
         );
     }
 
-    /// A consumer polls a random replica at its position (R6).
+    /// Makes a consumer read from a random replica, starting at the consumer's next offset. Checks
+    /// that the result contains only committed records (R6).
     fn random_read(&mut self) -> Checked {
         let Some(image) = self.image() else {
             return Ok(());

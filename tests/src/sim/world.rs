@@ -26,7 +26,8 @@ use pubsub_core::partition::{self, Replicas, ReplicasConfig};
 use pubsub_core::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-/// Ends a script early because an invariant broke. The `World` records which one.
+/// The error that ends a script early because an invariant broke. The `World` records which
+/// invariant it was.
 #[derive(Debug)]
 pub struct Stop;
 
@@ -38,17 +39,18 @@ pub type Flow<T = ()> = Result<T, Stop>;
 pub struct Setup {
     /// The seed for all randomness.
     pub seed: u64,
-    /// Number of brokers, ids from 1.
+    /// The number of brokers. Their ids start at 1.
     pub brokers: u32,
-    /// How many of the brokers, starting at id 1, are founding voters.
+    /// How many of the brokers, starting at id 1, are voters when the cluster is first created.
     pub voters: u32,
-    /// The rules that are disabled.
+    /// The protocol rules that are deliberately disabled in this run.
     pub weakened: Vec<Weakening>,
-    /// Keep the trace as text.
+    /// Whether to keep the trace as text, in addition to its hash.
     pub verbose: bool,
     /// How many lines of the trace to keep.
     pub trace_lines: usize,
-    /// The numbers of the random mix's faults to inject, or `None` for all.
+    /// The sequence numbers of the random faults to inject. All other random faults are skipped.
+    /// `None` injects every fault.
     pub faults: Option<BTreeSet<u64>>,
 }
 
@@ -57,9 +59,9 @@ pub struct World {
     pub(crate) now: u64,
     pub(crate) setup: Setup,
     pub(crate) nodes: BTreeMap<BrokerId, Node>,
-    /// The network; scripts change it at will.
+    /// The simulated network. Scenario scripts modify it directly to inject faults.
     pub network: Network,
-    /// The run's generator; scripts draw from it too.
+    /// The run's random number generator, which scenario scripts use too.
     pub rng: Rng,
     /// The clients' requests and responses.
     pub clients: Clients,
@@ -69,7 +71,7 @@ pub struct World {
     pub confirms: Confirms,
     /// Consumers that share partitions.
     pub members: Members,
-    /// Workers that take single records.
+    /// The work queue workers, which reserve individual records.
     pub workers: Workers,
     pub(crate) transactors: Transactors,
     pub(crate) coordinators: Coordinators,
@@ -79,8 +81,8 @@ pub struct World {
     pub(crate) broken: Option<Broken>,
     /// The probability that a broker crashes between any two actions, in parts per 100,000.
     pub crash_rate: u64,
-    /// Whether a controller hands over its role to a broker with a higher id, once that broker has
-    /// been running again for a while.
+    /// Whether the controller hands over its role when a broker with a higher id has returned and
+    /// stayed up for a while.
     pub preempt: bool,
     /// The range of the pause between two client actions, in milliseconds. `None` while clients are
     /// stopped.
@@ -88,10 +90,10 @@ pub struct World {
     pub(crate) steps: u64,
     pub(crate) serial: u64,
     pub(crate) pushes: u64,
-    /// How many faults of a random mix have been injected or skipped so far.
+    /// How many random faults have been injected or skipped so far.
     pub(crate) faults: u64,
     pub(crate) volumes_lost: u32,
-    /// Volumes that are gone, with their brokers.
+    /// The volumes that were lost, each with the broker that it belonged to.
     pub(crate) gone_volumes: Vec<(BrokerId, StorageId)>,
     heap: BinaryHeap<Due>,
     sequence: u64,
@@ -160,9 +162,9 @@ impl World {
         (1..=self.setup.brokers).map(BrokerId).collect()
     }
 
-    /// Injects the next fault of a random mix, unless this run skips it. Each fault has its own
-    /// random number generator, so skipping it changes the rest of the run only through its
-    /// consequences.
+    /// Injects the next random fault by calling `happen`, unless the run's setup skips this fault.
+    /// Each fault has its own random number generator, so skipping a fault does not change the
+    /// random numbers that the rest of the run draws.
     pub(crate) fn fault(&mut self, happen: impl FnOnce(&mut Self)) {
         let number = self.faults;
         self.faults += 1;
@@ -345,8 +347,8 @@ impl World {
         self.start(id);
     }
 
-    /// Kills a broker and puts the older copy of its volume in place, if there is one. Counts as a
-    /// lost volume.
+    /// Kills a broker and restores the snapshot that `copy_volume` took of its volume, if there is
+    /// one. The invariant checks treat a restore as the loss of a volume.
     pub fn roll_volume_back(&mut self, id: BrokerId) {
         self.kill(id);
         let node = self
@@ -374,8 +376,9 @@ impl World {
         });
     }
 
-    /// Schedules an event within a process, after all such events scheduled earlier, because the
-    /// inboxes of its state machines preserve order.
+    /// Schedules an event that one part of a broker process sends to another. The event happens
+    /// after all earlier internal events of that process, because the inboxes of a real broker
+    /// preserve order.
     pub(crate) fn schedule_inner(&mut self, id: BrokerId, what: Happening) {
         let lag = if self.rng.chance(100) {
             self.rng.below(15)
@@ -395,7 +398,7 @@ impl World {
         self.schedule(at, id, what);
     }
 
-    /// Puts the next ticks of a broker's machines onto the heap.
+    /// Schedules the next tick of each of a broker's state machines.
     pub(crate) fn reschedule(&mut self, id: BrokerId) {
         let now = self.now;
         let Some(process) = self
@@ -427,7 +430,7 @@ impl World {
         }
     }
 
-    /// Runs for `ms`.
+    /// Runs the simulation for `ms` milliseconds of simulated time.
     ///
     /// # Errors
     /// [`Stop`] once an invariant is broken.
@@ -555,8 +558,9 @@ impl World {
         }
     }
 
-    /// Consumes a scheduled tick and returns whether it is due. Returns `false` for a stale tick,
-    /// which was superseded by a tick scheduled for an earlier time.
+    /// Handles a tick event, and returns whether the state machine should be ticked. Returns
+    /// `false` if the event is stale, because the tick was rescheduled to an earlier time after
+    /// this event was queued.
     fn tick_is_due(&mut self, id: BrokerId, control: bool) -> bool {
         let now = self.now;
         let Some(process) = self

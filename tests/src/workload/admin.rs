@@ -1,4 +1,5 @@
-//! Administrators that create, change and delete topics. The changes of each topic are sequential.
+//! Administrators that create, change and delete topics. Each topic receives only one change at a
+//! time.
 
 use super::{Route, Stage, Stop, unanswered};
 use crate::brokers::Brokers;
@@ -12,13 +13,13 @@ use std::time::Duration;
 
 /// How long an administrator waits for a response. It is longer than the broker's timeout.
 const WAIT_MAX: Duration = Duration::from_secs(4);
-/// The timeout that the broker is given for a change.
+/// The timeout that each change request specifies for the broker, in milliseconds.
 const TIMEOUT_MS: u64 = 3_500;
 /// Time between two changes.
 const BETWEEN: Duration = Duration::from_millis(150);
 
-/// Classifies the response to a mutating request as acknowledged, rejected or unknown. In the last
-/// two cases, the reason text begins with the error code.
+/// Classifies the response to a mutating request as acknowledged, rejected or unknown. A rejected
+/// or unknown outcome includes a reason text, which begins with the error code.
 pub(super) fn sort(answer: &Answer) -> Outcome<()> {
     let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let why = || format!("{} {answer}", body["code"].as_str().unwrap_or("?"));
@@ -77,7 +78,7 @@ pub async fn change(
 /// One administrator.
 #[derive(Clone, Debug)]
 pub struct Administrator {
-    /// The prefix that makes its topic names unique.
+    /// The prefix that makes the names of this administrator's topics unique.
     pub name: String,
     /// The seed for its random choices.
     pub seed: u64,
@@ -109,8 +110,8 @@ pub async fn administrate(stage: Stage, administrator: Administrator, stop: Stop
         if work.stop.stopped() {
             break;
         }
-        // After a change with an unknown outcome, the topic's state is unknown, so it gets no
-        // further changes.
+        // `life` stops at the first change that is not acknowledged. The topic's state may then be
+        // unknown, so leave that topic unchanged and continue with a new topic.
         let _left_alone = work.life(&format!("{}-{number}", administrator.name)).await;
     }
     work.history
@@ -130,7 +131,8 @@ impl Work<'_> {
                 .collect();
             if let Some(removed) = self.rng.pick(&followers) {
                 self.change(topic, Change::RemoveReplica(removed)).await?;
-                // Restore the replica count, so that brokers can still be drained.
+                // Add a replica to make up for the removed one. The topic needs its original
+                // replica count so that brokers can still be drained.
                 let there = |id: &u32| *id != removed && holds.contains(id);
                 let free: Vec<u32> = self
                     .stage

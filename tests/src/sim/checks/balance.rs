@@ -1,4 +1,5 @@
-//! B1 and B2: when a rebalance may move a partition, and which brokers may be forgotten.
+//! Checks the invariants B1 (when a rebalance may move a partition) and B2 (which brokers may be
+//! forgotten, that is, removed from the cluster metadata).
 
 use super::{Checked, ensure};
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -42,8 +43,10 @@ pub(super) fn check(before: &Image, image: &Image) -> Checked {
         let Some(planned) = old.placement.planned() else {
             continue;
         };
-        // A drain or an admin request may start the same move as the rebalance plan. Such a move is
-        // recognized by the different way in which it clears the plan.
+        // B1 applies only to moves that the rebalance starts, but a drain or an admin request may
+        // start a move to the same replicas. The rebalance leaves `balancing` unchanged and resets
+        // the partition's placement to the default, which distinguishes its moves from those
+        // others.
         let is_planned =
             image.balancing == before.balancing && entry.placement == Default::default();
         if is_planned

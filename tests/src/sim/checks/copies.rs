@@ -7,7 +7,8 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::record::Batch;
 
 impl World {
-    /// Checks every in-sync replica of the newest image, or of one partition of it (R1).
+    /// Checks that every in-sync replica in the newest image holds all committed records (R1). If
+    /// `only` is given, checks only that partition.
     pub(crate) fn check_in_sync(&mut self, only: Option<TopicPartition>) -> Checked {
         let Some(image) = self.metadata.newest().cloned() else {
             return Ok(());
@@ -51,8 +52,9 @@ impl World {
                     .is_some_and(|process| process.run_id == broker.run_id);
                 let known = node.disk.hard.storage_id == broker.storage_id
                     && (registered || !node.old_copy);
-                // A replica that has lost writes stays in the ISR while it replicates the missing
-                // records again, but it must not lead.
+                // Also skip a replica that has lost writes. Such a replica may stay in the ISR
+                // while it replicates the missing records again, provided that it does not become
+                // the leader.
                 if known && !node.has_lost_writes {
                     self.logs
                         .in_sync(*member, broker.storage_id, partition, &node.disk)?;
@@ -62,9 +64,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the batches that a leader committed are on enough disks (R1). A lost replica
-    /// still counts as a copy until the leader's image records the loss, because `min_isr` exists
-    /// to tolerate such losses.
+    /// Checks that the batches that a leader committed are on enough disks (R1). Each lost volume
+    /// that the leader's image still lists lowers the required number of disks by one, because
+    /// `min_isr` exists to tolerate such losses.
     pub(crate) fn check_copies(
         &self,
         leader: BrokerId,

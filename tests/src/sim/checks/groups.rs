@@ -18,20 +18,20 @@ struct Owner {
     since: u64,
 }
 
-/// The committed state of the run's single group.
+/// The committed state of the consumer group. A simulation run has only one such group.
 #[derive(Debug, Default)]
 pub struct GroupChecks {
     epoch: u64,
     owners: BTreeMap<TopicPartition, Owner>,
     /// The committed offset of each partition.
     positions: BTreeMap<TopicPartition, i64>,
-    /// For each partition and offset, the partition's owner and the group epoch at every commit of
-    /// that offset.
+    /// The history of offset commits, keyed by partition and committed offset. Each entry lists the
+    /// partition's owner and the group epoch for every time that this offset was committed.
     commits: BTreeMap<(TopicPartition, i64), Vec<(Owner, u64)>>,
 }
 
 impl GroupChecks {
-    /// Processes newly committed records of the internal topic.
+    /// Processes newly committed records of the internal topic that stores the group's state.
     ///
     /// # Errors
     /// G1 or G3.

@@ -20,10 +20,11 @@ struct Known {
     leaders: BTreeMap<LeaderEpoch, (BrokerId, u64)>,
     /// The most recent log start offset that a leader reported. Records below it may be deleted.
     start: Offset,
-    /// The number of replicas that may be lost, because their broker's volume was lost.
+    /// The number of this partition's replicas that may have been lost together with a broker's
+    /// volume.
     losses: u32,
-    /// Whether the checks were ever suspended for this partition. Records committed during that
-    /// time are not checked, and may be missing later.
+    /// Whether this partition was ever exempt from the checks. Records that were committed while it
+    /// was exempt are not checked, and may be missing later.
     excused: bool,
 }
 
@@ -113,8 +114,8 @@ impl LogChecks {
         u64::try_from(count).expect("a count fits 64 bits")
     }
 
-    /// Returns whether a partition is exempt from the checks, because more volumes were lost than
-    /// it tolerates or its topic was deleted.
+    /// Returns whether a partition is exempt from the checks. A partition is exempt if its topic
+    /// was deleted, or if it has lost more replicas than its `min_isr` tolerates.
     pub fn is_excused(&self, partition: TopicPartition, min_isr: u32) -> bool {
         self.dead.contains(&partition)
             || self
@@ -123,8 +124,9 @@ impl LogChecks {
                 .is_some_and(|known| known.excused || known.losses >= min_isr.max(1))
     }
 
-    /// Records that a partition was exempt from the checks when records became readable. The
-    /// exemption is permanent, because raising `min_isr` later does not restore the missed records.
+    /// Permanently exempts a partition from the checks. Call this when records become readable
+    /// while the partition is exempt. The checker did not track those records, so it cannot resume
+    /// even if `min_isr` is raised later.
     pub fn excuse(&mut self, partition: TopicPartition) {
         self.partitions.entry(partition).or_default().excused = true;
     }
@@ -156,8 +158,9 @@ impl LogChecks {
         for partition in lost {
             let known = self.partitions.entry(partition).or_default();
             known.losses += 1;
-            // Exempt the partition from the checks now, because `min_isr` may later rise above the
-            // current number of losses.
+            // If the losses have reached `min_isr`, record the exemption from the checks
+            // permanently. Otherwise, raising `min_isr` later would enable the checks again,
+            // although records may already be lost.
             known.excused |= floors
                 .get(&partition)
                 .is_some_and(|floor| known.losses >= *floor);
@@ -172,13 +175,14 @@ impl LogChecks {
             .retain(|(id, volume, _), _| (*id, *volume) != (broker, storage));
     }
 
-    /// Records that a process exited. The state that it reported does not constrain the next
-    /// process.
+    /// Records that a broker's process exited. Discards the replica states that the process
+    /// reported, so that the broker's next process is not checked against them.
     pub fn process_gone(&mut self, broker: BrokerId) {
         self.shown.retain(|(id, _), _| *id != broker);
     }
 
-    /// Checks a write before it is applied: deletion, truncation and retention (T1, R5).
+    /// Checks that a write to a replica deletes, truncates or trims the log only as far as T1 and
+    /// R5 permit. Call this before the write is applied.
     ///
     /// # Errors
     /// T1 or R5.
@@ -197,8 +201,9 @@ impl LogChecks {
             });
         }
         if write.reset_to == Some(0) && write.log_end == 0 {
-            // The replica was moved to another broker. R1 fails if the ISR ever relies on the
-            // records that it held.
+            // The write empties the log because the replica was moved to another broker, so discard
+            // the replica's last reported state. If the ISR still depends on the deleted records,
+            // the check of R1 detects that.
             self.shown.remove(&(broker, write.partition));
         }
         if write.reset_to.is_some() {
@@ -358,7 +363,7 @@ impl LogChecks {
         Ok(())
     }
 
-    /// Returns the leader of the newest epoch of a partition: broker and process.
+    /// Returns the broker and the process that led the partition in its newest leader epoch.
     pub fn newest_leader(&self, partition: TopicPartition) -> Option<(BrokerId, u64)> {
         self.partitions
             .get(&partition)?
@@ -367,8 +372,8 @@ impl LogChecks {
             .map(|(_, leader)| *leader)
     }
 
-    /// Checks that the newest leader has the batches that were just committed (R1). An older leader
-    /// may still commit batches that it has.
+    /// Checks that the partition's newest leader has the batches that were just committed (R1). The
+    /// check is needed because those batches may have been committed by an earlier leader.
     ///
     /// # Errors
     /// R1.
@@ -426,8 +431,8 @@ fn matches(known: &Known, log: &Log, from: Offset, end: Offset) -> Result<(), St
     }
     let mut wanted = known.range(from, end);
     let mut found = log.range(from, end);
-    // Batches are compared whole, and retention may have deleted the first expected batches from
-    // the log, so skip those.
+    // Retention may have deleted the first of the expected batches from the log. Skip the expected
+    // batches that are missing at the start, and compare the remaining batches whole.
     if wanted.len() > found.len() && log.log_start > 0 {
         wanted = &wanted[wanted.len() - found.len()..];
     } else if found.len() > wanted.len() {

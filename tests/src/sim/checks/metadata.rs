@@ -1,9 +1,10 @@
 //! Checks the invariants E1, E2, M1 and M2, which cover election promises and the chain of metadata
 //! images.
 //!
-//! An image is *settled* once a majority of the voters that it lists have synced it during the
-//! epoch in which it was proposed. All its ancestors are then settled too. Settled images must form
-//! one chain, and no other image may ever be applied or acknowledged.
+//! Each image lists the voters. An image is *settled* once a majority of those voters have synced
+//! the image to disk, in the same epoch in which the image was proposed. All its ancestors are then
+//! settled too. Settled images must form one chain, and no other image may ever be applied or
+//! acknowledged.
 
 use super::{Broken, Checked, ensure};
 use pubsub_core::control::image::{Image, ImageHash};
@@ -42,12 +43,13 @@ pub struct MetadataChecks {
 }
 
 impl MetadataChecks {
-    /// Returns the newest settled image.
+    /// Returns the newest settled image. An image is settled once a majority of the voters have
+    /// synced it in the epoch in which it was proposed.
     pub fn newest(&self) -> Option<&Arc<Image>> {
         self.settled.last_key_value().map(|(_, image)| image)
     }
 
-    /// Returns the number of settled images.
+    /// Returns the number of settled (committed) images.
     pub fn settled_count(&self) -> u64 {
         u64::try_from(self.settled.len()).expect("a count fits 64 bits")
     }
@@ -62,13 +64,13 @@ impl MetadataChecks {
         self.proposers.get(&epoch).map(|(id, _)| *id)
     }
 
-    /// Returns whether a settled image deleted the topic.
+    /// Returns whether the topic is marked as deleted in the newest committed image.
     pub fn is_tombstoned(&self, topic: TopicId) -> bool {
         self.newest()
             .is_some_and(|image| image.tombstones.contains_key(&topic))
     }
 
-    /// Records the loss of a volume, and with it any state that was stored only there.
+    /// Records the loss of a volume, so that the volume no longer counts as belonging to a cluster.
     pub fn volume_lost(&mut self, broker: BrokerId, storage: StorageId) {
         self.clusters.remove(&(broker, storage));
     }
@@ -82,9 +84,9 @@ impl MetadataChecks {
             .insert(image.at, image.hash);
     }
 
-    /// Checks the state that a broker is about to sync against its previously synced state (E2),
-    /// and records that the broker has accepted the image in that state (M1). Returns whether a
-    /// newer image became settled.
+    /// Checks the state that a broker is about to sync (`new`) against its previously synced state
+    /// (`old`), for E2. Also records that the broker has accepted the image contained in `new`, for
+    /// M1. Returns whether a newer image has now been accepted by a majority of the voters.
     ///
     /// # Errors
     /// E1, E2, M1 or M2.
@@ -108,7 +110,8 @@ impl MetadataChecks {
             )
         })?;
         if new.epoch > old.epoch {
-            // A new candidacy may use only images from the grants of this epoch.
+            // The broker has entered a new epoch. As a candidate, it may build only on images that
+            // it receives with votes in this epoch, so discard the images from earlier votes.
             self.adoptable.remove(&process);
         }
         ensure(
@@ -153,8 +156,8 @@ impl MetadataChecks {
         self.accepted(who, image, volumes_lost)
     }
 
-    /// Records an image that a broker holds. If the image is new, the broker must be the only
-    /// proposer in its epoch.
+    /// Records an image that a broker has stored. If no broker has stored this image before, this
+    /// broker must have proposed it, and must be the only proposer in the image's epoch.
     fn note_image(&mut self, process: u64, old: &Hard, new: &Hard, image: &Arc<Image>) -> Checked {
         let there = *self.places.entry(image.at).or_insert(image.hash);
         ensure(there == image.hash, Invariant::M1, || {
@@ -194,7 +197,8 @@ impl MetadataChecks {
         })
     }
 
-    /// Finds the parent of a new image: either the proposer's own image or one received in a grant.
+    /// Finds the parent of a new image. The parent is either the proposer's own previous image, or
+    /// an image that the proposer received with another broker's vote.
     fn parent_of(
         &mut self,
         process: u64,
@@ -242,7 +246,8 @@ impl MetadataChecks {
         }
     }
 
-    /// Puts an image and its ancestors onto the chain (M1). Returns whether the chain grew.
+    /// Adds an image and its ancestors to the chain of committed images (M1). Returns whether the
+    /// chain grew.
     fn settle(&mut self, hash: ImageHash, volumes_lost: bool) -> Result<bool, Broken> {
         let top = self.newest().map_or(0, |image| image.at.version);
         let mut path = Vec::new();
@@ -313,8 +318,9 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// M2: checks that an acknowledged topic is in every later image, and a rejected one is in
-    /// none.
+    /// Checks M2 for one image. The image must contain every topic whose creation was acknowledged
+    /// earlier, unless the topic was deleted. It must not contain any topic whose creation was
+    /// rejected.
     fn check_topics(&self, image: &Image) -> Checked {
         for (topic, (at, name)) in &self.created {
             let gone = self.deletes_asked.contains(name) && image.tombstones.contains_key(topic);
@@ -345,8 +351,8 @@ impl MetadataChecks {
         })
     }
 
-    /// Checks that an image that a broker applies is committed, and newer than the previous one
-    /// (M1).
+    /// Checks an image that a broker is applying (M1). The image must be committed, and newer than
+    /// the image that the broker applied before.
     ///
     /// # Errors
     /// M1.
@@ -432,7 +438,8 @@ impl MetadataChecks {
         }
     }
 
-    /// Checks that a broker never follows an epoch older than its synced epoch.
+    /// Checks that a broker never follows a controller whose epoch is older than the epoch on the
+    /// broker's disk.
     ///
     /// # Errors
     /// E2.

@@ -1,5 +1,5 @@
-//! X1 to X3 and X5: compares the requests and responses of transactional producers with the
-//! committed logs.
+//! Checks the transaction invariants X1 to X3 and X5, by comparing the requests and responses of
+//! transactional producers with the committed logs.
 
 use super::logs::Extended;
 use super::{Checked, ensure};
@@ -12,17 +12,17 @@ use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::{Part, ProducerEpoch, TransactionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A transaction as its producer planned it. The transaction's index also serves as the group
-/// offset that it commits.
+/// A transaction as its producer planned it. When the transaction commits a consumer group offset,
+/// it uses its own index in the list of all transactions as the offset.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// The index of its transactional id.
     pub name: usize,
     /// Its producer.
     pub producer: ProducerEpoch,
-    /// The values of its batches.
+    /// The unique value that identifies each of the transaction's batches.
     pub values: Vec<u64>,
-    /// The partition for which it commits an offset.
+    /// The partition for which the transaction commits a consumer group offset, if any.
     pub offset_of: Option<u32>,
     /// Whether its producer requested a commit (`true`) or an abort (`false`). `None` until the
     /// producer requests either.
@@ -30,8 +30,9 @@ pub struct Transaction {
     /// Whether a higher producer epoch had already been issued when the producer first requested
     /// the commit or abort.
     pub is_fenced: bool,
-    /// Whether the transaction committed or aborted, and a description of the first evidence of
-    /// that outcome.
+    /// The transaction's outcome, once it is known. The flag is `true` for a commit and `false` for
+    /// an abort. The text describes the first evidence of the outcome, such as a marker or a
+    /// response.
     pub result: Option<(bool, String)>,
 }
 
@@ -42,10 +43,11 @@ pub struct TransactionChecks {
     pub all: Vec<Transaction>,
     /// For each batch value, the index of the transaction that wrote it.
     owners: BTreeMap<u64, usize>,
-    /// The batches in the committed logs that await a marker, by partition and producer id.
+    /// The transactional batches that are committed to a log but not yet followed by a commit or
+    /// abort marker. The key is the partition and the producer id.
     open: BTreeMap<(TopicPartition, u64), Vec<(Offset, u64)>>,
-    /// For each batch that is followed by a marker, whether that marker is a commit. The key is the
-    /// batch's partition and offset.
+    /// The outcome of each transactional batch whose marker has been written: `true` for a commit
+    /// marker, `false` for an abort marker. The key is the batch's partition and offset.
     decided: BTreeMap<(TopicPartition, Offset), bool>,
     committed_values: BTreeSet<u64>,
     /// The newest marker of each producer id in each partition.
@@ -62,10 +64,12 @@ impl TransactionChecks {
         index
     }
 
-    /// Records evidence of how a transaction ended: a marker, a committed offset or a response.
+    /// Records evidence of how a transaction ended. The evidence is a marker, a committed offset or
+    /// a response.
     ///
     /// # Errors
-    /// X1 if the commit was never requested, X2 if other evidence contradicts it, X3 if its
+    /// X1 if the transaction committed although its producer never requested a commit. X2 if
+    /// earlier evidence showed the opposite outcome. X3 if the transaction committed although its
     /// producer was fenced.
     pub fn ended(&mut self, index: usize, commits: bool, evidence: String) -> Checked {
         let transaction = &mut self.all[index];
@@ -123,8 +127,9 @@ impl TransactionChecks {
         Ok(())
     }
 
-    /// Returns whether a transaction has ended in a partition, and all markers that show this are
-    /// below `start`.
+    /// Returns whether a partition's log no longer shows that transaction `number` has ended. This
+    /// is the case if the transaction has ended and the producer's newest marker is below the log
+    /// start offset `start`. `at` is the partition and the producer id.
     pub fn is_forgotten(
         &self,
         at: (TopicPartition, u64),
@@ -136,8 +141,8 @@ impl TransactionChecks {
             .is_some_and(|(offset, newest)| *offset < start && !number.is_after(*newest))
     }
 
-    /// Checks that a batch was correctly returned to, or hidden from, a reader of committed
-    /// records.
+    /// Checks that a reader of committed records sees a batch if and only if the batch should be
+    /// visible. `is_hidden` is whether the broker hid the batch from the reader.
     ///
     /// # Errors
     /// X1.
@@ -201,7 +206,7 @@ impl TransactionChecks {
 }
 
 impl Transaction {
-    /// Returns whether there is evidence that it committed.
+    /// Returns whether there is evidence that the transaction committed.
     pub fn has_committed(&self) -> bool {
         matches!(self.result, Some((true, _)))
     }
@@ -212,7 +217,8 @@ impl Transaction {
 /// # Errors
 /// X5.
 pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
-    // The log is scanned backwards, so this holds each producer's next marker.
+    // For each producer, the first marker after the current batch. The loop scans the log
+    // backwards, so it sees each marker before the batches that the marker ends.
     let mut markers = BTreeMap::new();
     let mut open = BTreeMap::new();
     let mut stable = view.high_watermark;

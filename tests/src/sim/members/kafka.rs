@@ -18,18 +18,20 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A broker, and the serial number of its process.
 type Process = (BrokerId, u64);
 
-/// The state of a Kafka consumer besides its partitions.
+/// The additional state of a consumer that uses Kafka's classic protocol. The consumer's partitions
+/// are stored in `Member`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
-    /// Whether it keeps reading while it joins.
+    /// Whether the consumer uses cooperative rebalancing, in which it keeps reading its partitions
+    /// while it rejoins the group.
     cooperative: bool,
     connected: Option<Process>,
     /// The broker process through which the consumer last joined, and the time of that join.
     joined: Option<(Process, u64)>,
     generation: Option<i32>,
     must_join: bool,
-    /// The partitions that were revoked from the consumer. It keeps reading them, and releases them
-    /// before its next join.
+    /// The partitions that were revoked from the consumer. The consumer keeps reading these
+    /// partitions until just before it next joins the group.
     revoked: BTreeSet<TopicPartition>,
 }
 
@@ -39,12 +41,14 @@ struct Sent {
     name: String,
     request: Request,
     at: u64,
-    /// How long its calls to the coordinator are delayed, in milliseconds.
+    /// How long the simulator delays the calls to the group coordinator that this request causes,
+    /// in milliseconds.
     delay_ms: u64,
     /// The committed offsets that had been reported to any consumer before this request was sent.
     told: BTreeMap<TopicPartition, i64>,
-    /// The committed offsets in the coordinator's responses. They stand in for the client's
-    /// `OffsetFetch`.
+    /// The committed offsets that the coordinator returned while this request was handled. The
+    /// simulated consumer uses these offsets instead of sending an `OffsetFetch` request, as a real
+    /// client would.
     committed: BTreeMap<TopicPartition, i64>,
 }
 
@@ -69,7 +73,8 @@ pub struct KafkaSide {
 }
 
 impl KafkaSide {
-    /// Returns the Kafka client of the consumer with this number, if it has one.
+    /// Decides whether the consumer with the serial number `life` uses Kafka's classic protocol. If
+    /// it does, returns its initial client state.
     pub(super) fn client(&self, life: u64) -> Option<Client> {
         (life % 3 < self.of_three).then(|| Client {
             cooperative: life % 2 == 1,
@@ -117,7 +122,8 @@ impl World {
         }
     }
 
-    /// A Kafka consumer leaves, or dies with a commit in flight.
+    /// Ends a Kafka consumer. If `leaves` is set, the consumer leaves the group. Otherwise it
+    /// crashes while an offset commit is in flight.
     pub(super) fn kafka_exits(&mut self, which: usize, leaves: bool) {
         let member = (group(), consumer(&self.members.list[which].name));
         let request = if leaves {
@@ -161,8 +167,10 @@ impl World {
         let now = self.now;
         let member = &mut self.members.list[which];
         let client = member.client();
-        // A broker that does not know a member cannot protect the partitions that the member keeps
-        // reading. In that case the member joins like an eager consumer.
+        // A cooperative consumer keeps reading its partitions while it rejoins. That is safe only
+        // if the broker already knows the consumer, because otherwise the broker cannot prevent
+        // those partitions from being reassigned. A consumer that the broker may not know therefore
+        // releases all of its partitions first, as an eager consumer does.
         let is_known = client
             .joined
             .is_some_and(|(at, since)| at == process && now < since + 50_000);
@@ -243,7 +251,8 @@ impl World {
         }
     }
 
-    /// Gives a coordinator's response to the machine that waits for it, if there is one.
+    /// Passes a coordinator's response to the `classic::Members` state machine that sent the
+    /// request. Does nothing if no such machine is waiting for the response.
     pub(super) fn kafka_answered(
         &mut self,
         ticket: Ticket,

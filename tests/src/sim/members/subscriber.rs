@@ -56,7 +56,8 @@ impl World {
         self.send_to_coordinator(0, ticket, request.envelope);
     }
 
-    /// A subscriber handles the response to its latest heartbeat.
+    /// Handles the response to the latest heartbeat of a consumer that uses Kafka's consumer
+    /// protocol.
     pub(super) fn subscriber_answered(
         &mut self,
         which: usize,
@@ -88,7 +89,8 @@ impl World {
             .into_iter()
             .map(|(topic, partition)| TopicPartition { topic, partition })
         {
-            // This stands in for the client's `OffsetFetch`.
+            // A real client would send an `OffsetFetch` request here. The simulator reads the
+            // committed offset directly from the checker's state instead.
             let committed = members.checks.position_of(at);
             members.tell(at, committed);
             members.list[which]

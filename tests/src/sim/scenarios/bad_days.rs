@@ -1,5 +1,5 @@
-//! Counterexamples about delays and returning brokers: slow disks, starved processes, and reused
-//! names and volumes.
+//! Scenarios about delays and returning brokers, in which a simpler protocol would fail. They cover
+//! slow disks, processes that get no CPU time, and reused names and volumes.
 
 use super::election::{calm, controller_but};
 use super::replication::{cast, isr, new_leader};
@@ -24,7 +24,8 @@ pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
             .and_then(|image| image.voters.get(&lost).copied())
     };
     let before = voter(world);
-    // A commit must take longer than the script's polling interval.
+    // Slow the network so that committing an image takes longer than this script's polling
+    // interval. Otherwise the script could miss the image in which the broker is not a voter.
     world.network.delay = (6, 10);
     world.lose_volume(lost);
     world.start(lost);
@@ -54,8 +55,9 @@ pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The controller becomes unreachable. The two other voters must elect a new one, instead of
-/// repeatedly reporting to each other that they have recently heard from the old one.
+/// The controller becomes unreachable. The two other voters must elect a new controller. They must
+/// not block the election by repeatedly reporting to each other that they have recently heard from
+/// the old controller.
 pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;

@@ -1,4 +1,5 @@
-//! Rebalancing and forgetting brokers. Brokers 1 to 3 are voters. Brokers 4 and 5 join and leave.
+//! Scenarios that rebalance partitions and forget brokers (remove them from the cluster metadata).
+//! Brokers 1 to 3 are voters. Brokers 4 and 5 join and leave.
 
 use crate::sim::faults::{one_ordinary, restart};
 use crate::sim::world::{Flow, World};
@@ -26,7 +27,8 @@ fn insist(world: &mut World, command: &Command, is_done: impl Fn(&Image) -> bool
     world.fail(Invariant::V1, format!("{command:?} had no effect"))
 }
 
-/// Plans a rebalance as the controller's shell does, with random partition sizes.
+/// Computes a rebalance plan and submits it to the controller, as a real broker does. The plan uses
+/// random partition sizes.
 fn plan(world: &mut World) {
     let Some(controller) = world.controller() else {
         return;
@@ -119,8 +121,9 @@ fn forget(world: &mut World, broker: BrokerId) -> Flow {
     })
 }
 
-/// The cluster grows under faults, shrinks, and forgets two brokers. Both then return, one with its
-/// old volume and the other possibly with a new one.
+/// The cluster grows while faults are injected. Then two brokers are drained and forgotten (removed
+/// from the cluster metadata). Both brokers later return. The first has its old volume, and the
+/// second has an empty volume in half of the runs.
 pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     lopsided(world)?;
     start_rebalance(world)?;
@@ -151,8 +154,8 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
             image.is_drained(broker)
         })?;
     }
-    // Broker 4 keeps running in isolation, so it never learns that the cluster considered it
-    // stopped.
+    // Isolate broker 4 instead of killing it. The cluster then considers broker 4 stopped, while
+    // the broker keeps running and does not learn of its removal.
     world.network.isolate(EXTRA[0], world.ids());
     world.kill(EXTRA[1]);
     EXTRA
@@ -183,7 +186,8 @@ pub(super) fn rebalance_with_a_broker_down(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A dead broker is drained, and an administrator immediately tries to forget it.
+/// An administrator starts to drain a dead broker, and immediately requests that the broker be
+/// forgotten (removed from the cluster metadata).
 pub(super) fn broker_forgotten_too_early(world: &mut World) -> Flow {
     lopsided(world)?;
     world.create_topic("notes", 4, 3, 2)?;
@@ -197,7 +201,8 @@ pub(super) fn broker_forgotten_too_early(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower is removed and added again, and rejoins the ISR before it learns of either change.
+/// A follower is removed from a partition's replicas and added again. The follower rejoins the ISR
+/// before it has applied either of these changes.
 pub(super) fn replica_discards_what_it_proved(world: &mut World) -> Flow {
     let partition = lopsided(world)?;
     start_rebalance(world)?;

@@ -1,5 +1,5 @@
-//! A broker that has lost contact rejects clients for partitions whose state is stale, and only for
-//! those (V2).
+//! Scenarios in which a broker is cut off from the cluster. Such a broker must reject clients for
+//! the partitions whose local state is stale, and must keep serving its other partitions (V2).
 
 use super::replication::{cast, isr};
 use crate::sim::faults::someone;
@@ -8,7 +8,7 @@ use pubsub_core::control::Command;
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::invariants::Invariant;
 
-/// A broker notices within this time that it has lost contact.
+/// The time within which a broker detects that it is cut off from the cluster, in milliseconds.
 const DETECTION_MS: u64 = 10_000;
 
 fn turns_away(world: &World, broker: BrokerId, partition: TopicPartition) -> bool {
@@ -59,8 +59,9 @@ pub(super) fn broker_is_cut_off(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// One of five brokers can reach only the controller. Only that broker becomes unready, and it
-/// rejects clients for partitions whose leaders it cannot reach.
+/// In a cluster of five, one broker can reach the controller but no other broker. This broker must
+/// be the only one that becomes unready. It must reject clients for the partitions whose leaders it
+/// cannot reach.
 pub(super) fn broker_reaches_only_the_controller(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let others = world.ids().into_iter().filter(|id| *id != cast.controller);
@@ -104,8 +105,9 @@ fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Fl
     }
 }
 
-/// A broker can reach the whole ISR of a partition, but not the controller. The controller fences
-/// the broker, which learns of the fencing from another replica.
+/// A broker can reach all in-sync replicas of a partition, but not the controller. The controller
+/// fences the broker. The broker must learn from another replica that it was fenced, and become
+/// unready.
 pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 1)?;
@@ -121,8 +123,8 @@ pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// All brokers die except the two replicas of a partition. These two stay ready and keep serving
-/// it.
+/// All brokers die except the two that hold the replicas of one partition. The two survivors must
+/// stay ready and keep serving that partition.
 pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 2)?;

@@ -46,7 +46,8 @@ pub(super) fn log_loses_its_end(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Removes the follower from the ISR.
+/// Creates the test partition, and kills the broker `cast.follower`. Returns when that broker has
+/// left the ISR, which then has two members.
 fn two_in_sync(world: &mut World) -> Flow<Cast> {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -54,8 +55,8 @@ fn two_in_sync(world: &mut World) -> Flow<Cast> {
     Ok(cast)
 }
 
-/// Starts all brokers except the former controller, and checks that the partition stays without a
-/// leader while that broker is down.
+/// Starts all brokers except the former controller, which is one of the partition's two ISR
+/// members. Checks that the partition stays without a leader while the former controller is down.
 fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     world.start(cast.leader);
     world.start(cast.follower);
@@ -69,7 +70,8 @@ fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     })
 }
 
-/// The only intact member of the ISR stays down for a long time.
+/// Both ISR members of a partition crash, and one of them loses committed records. The member that
+/// still has the records stays down for a long time.
 pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     crash_and_lose_records(world, cast.partition, cast.leader)?;
@@ -77,8 +79,9 @@ pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A partition is waiting for an ISR member that has lost its volume. The wait ends when an
-/// administrator forces an election, or when that member returns with an empty volume.
+/// After all brokers crash, a partition stays without a leader until an absent ISR member returns.
+/// That member has lost its volume. The partition must become available when an administrator
+/// forces an election, or when the member returns with an empty volume.
 pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     kill_all(world);
@@ -93,8 +96,9 @@ pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower restarts, and the leader verifies its log. The follower can then become the leader
-/// without any other replica, even if the partition is idle.
+/// A follower restarts, and the leader verifies the follower's log. When the leader then dies, the
+/// follower must be able to take over without comparing its log with another replica. This must
+/// work even if the partition received no records after the restart.
 pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     restart(world, cast.controller);
@@ -105,9 +109,10 @@ pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Brokers A and B lead in turn, and each writes a record that is not replicated. A leads again and
-/// commits its record, so B truncates its own record and stores A's. B then loses both of these
-/// writes, which brings its own record back.
+/// Lost writes bring back a truncated record. Brokers A and B lead a partition in turn, and each
+/// writes a record that is not replicated. A leads again and commits its record, so B truncates its
+/// own record and stores A's record. B's disk then loses both the truncation and the append, so B's
+/// own record reappears.
 pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
     let Cast {
         partition,
@@ -143,8 +148,9 @@ pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A topic is on two voters only. All brokers crash. One of the two restarts from a snapshot older
-/// than the topic, and the other restarts slightly later.
+/// A topic is created while only two voters are up, so only those two know of it. Then all brokers
+/// crash. One of the two voters restarts from a disk snapshot that is older than the topic. The
+/// other voter restarts slightly later.
 pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     let snapshot = world.disk_of(cast.leader).clone();
@@ -164,8 +170,9 @@ pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A replication storm with slow disks. At one point a broker loses its newest writes, either in a
-/// crash of only that broker or in a crash of all brokers.
+/// Injects frequent random replication faults, with slow disks. Once during the run, a broker loses
+/// its newest writes. The loss happens either in a crash of that broker alone or in a crash of all
+/// brokers.
 pub(super) fn damage_storm(world: &mut World) -> Flow {
     begin(world)?;
     world.start_clients((5, 25));

@@ -1,5 +1,5 @@
-//! Counterexamples to naive elections and metadata commits, run against the production state
-//! machines.
+//! Scenarios in which a simpler protocol for elections and metadata commits would fail. They run
+//! against the production state machines.
 
 use crate::sim::faults::force_probes;
 use crate::sim::network::{Body, Packet, Verdict, kind};
@@ -109,7 +109,8 @@ pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter restarts between its promise and the next claim for the same epoch.
+/// A voter promises an epoch to a candidate and restarts. It then receives another request for its
+/// vote in the same epoch.
 pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for _ in 0..12 {
@@ -143,7 +144,7 @@ pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Two candidates that cannot reach each other claim an epoch at the same time.
+/// Two candidates that cannot reach each other request votes for the same epoch at the same time.
 pub(super) fn double_vote_same_epoch(world: &mut World) -> Flow {
     for _ in 0..10 {
         let old = controller_but(world, None)?;
@@ -162,7 +163,9 @@ pub(super) fn double_vote_same_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The broker with the highest id misses a committed topic, then returns and wins the election.
+/// The broker with the highest id misses the messages that commit several new topics, so its image
+/// lacks those topics. The controller then dies, and the broker with the stale image runs for
+/// election.
 pub(super) fn winner_keeps_own_stale_image(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -183,8 +186,9 @@ pub(super) fn winner_keeps_own_stale_image(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker wins several elections but commits nothing, and so builds a long chain of uncommitted
-/// images. A shorter chain is committed in a later epoch.
+/// A broker wins several elections but cannot commit anything, so its uncommitted image reaches a
+/// high version number. The other brokers then commit an image with a lower version number in a
+/// later epoch.
 pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -210,7 +214,8 @@ pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Delayed ACCEPTs arrive after the controller that sent them was deposed.
+/// A controller's proposals of a new image (ACCEPT messages) are delayed, and arrive after another
+/// controller has replaced it.
 pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -233,8 +238,8 @@ pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// An image that only one broker accepted is adopted in a later epoch, and the adopting controller
-/// fails immediately.
+/// Only one broker accepts a proposed image. The controller of a later epoch adopts that image, and
+/// then fails immediately.
 pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     for round in 0..8 {
         let old = controller_but(world, None)?;
@@ -260,8 +265,8 @@ pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A controller proposes a partition leader but can't commit the change. The next controller gives
-/// the same leader epoch to another broker.
+/// A controller proposes a new leader for a partition but cannot commit the change. The next
+/// controller makes a different broker the leader, with the same leader epoch.
 pub(super) fn act_before_commit(world: &mut World) -> Flow {
     world.create_topic("acts", 3, 3, 2)?;
     world.start_clients((10, 40));
@@ -333,9 +338,9 @@ pub(super) fn amnesiac_voter(world: &mut World) -> Flow {
     asked_again_without_memory(world, World::lose_volume)
 }
 
-/// Kills the controller, lets a voter promise the next epoch, and applies `forget` to that voter.
-/// The old controller then runs for election while the candidate that got the promise is
-/// unavailable.
+/// Kills the controller, and waits until a voter has promised the next epoch to a candidate. Then
+/// calls `forget`, which must make that voter lose its promise. The old controller then restarts
+/// and runs for election while the candidate is unavailable.
 pub(super) fn asked_again_without_memory(
     world: &mut World,
     forget: impl FnOnce(&mut World, BrokerId),
@@ -385,8 +390,8 @@ pub(super) fn two_amnesiacs_found_a_cluster(world: &mut World) -> Flow {
     })
 }
 
-/// The only founding voter restarts with an empty volume. The other brokers are down at first, and
-/// start later.
+/// The cluster was created with a single voter, and that voter restarts with an empty volume. The
+/// other brokers are down at first, and start later. The voter must not create a second cluster.
 pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     let founder = BrokerId(1);
     controller_but(world, None)?;
@@ -405,7 +410,7 @@ pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     })
 }
 
-/// The broker with the highest id receives all messages, but none of its own arrive.
+/// The broker with the highest id receives all messages, but every message that it sends is lost.
 pub(super) fn highest_id_hears_but_cannot_win(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;

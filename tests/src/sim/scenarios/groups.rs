@@ -7,7 +7,8 @@ use pubsub_core::ids::TopicPartition;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::limits::GROUP_SESSION_MS;
 
-/// Creates a topic with one partition, which the first consumer reads for its group.
+/// Creates a topic with one partition and three records. Runs consumer 0 until it owns the
+/// partition and has committed those records.
 fn one_reads(world: &mut World) -> Flow<TopicPartition> {
     let topic = world.create_topic("orders", 1, 3, 2)?;
     world.begin_groups()?;
@@ -77,7 +78,8 @@ pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
         return world.fail(Invariant::V1, "nobody coordinates".to_owned());
     };
     world.kill(coordinator);
-    // The owner sends nothing until the new coordinator has admitted the other consumer.
+    // Run only consumer 1. Consumer 0, which owns the partition, therefore sends nothing until the
+    // new coordinator has admitted consumer 1 to the group.
     acts_until(world, 1, "became a member", |world| {
         world.members.is_member(1)
     })?;
@@ -133,13 +135,15 @@ pub(super) fn group_of_two_topics_loses_members(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// As [`group_of_two_topics_loses_members`], with only Kafka consumers, eager and cooperative.
+/// Runs [`group_of_two_topics_loses_members`] with consumers that all use Kafka's classic protocol.
+/// Some rebalance eagerly and some cooperatively.
 pub(super) fn kafka_members_rebalance(world: &mut World) -> Flow {
     world.members.kafka.of_three = 3;
     group_of_two_topics_loses_members(world)
 }
 
-/// The ordinary mix of faults, with Kafka and other consumers in one group.
+/// Injects the `ordinary` mix of random faults. The group contains both Kafka consumers and native
+/// consumers.
 pub(super) fn kafka_members_under_faults(world: &mut World) -> Flow {
     world.members.kafka.of_three = 2;
     ordinary(world)
@@ -152,15 +156,16 @@ pub(super) fn kafka_subscribers_rebalance(world: &mut World) -> Flow {
     group_of_two_topics_loses_members(world)
 }
 
-/// The ordinary mix of faults, with both of Kafka's protocols and another consumer in one group.
+/// Injects the `ordinary` mix of random faults. The group contains native consumers, consumers that
+/// use Kafka's classic protocol, and consumers that use Kafka's consumer protocol.
 pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
     world.members.kafka.of_three = 1;
     world.members.subscribers_of_three = 1;
     ordinary(world)
 }
 
-/// Workers take single records and finish them, fail them or disappear with them, while one
-/// coordinator after another fails.
+/// Work queue workers reserve single records. They acknowledge a record, report it as failed, or
+/// crash while they hold it. Meanwhile, the group's coordinator fails repeatedly.
 pub(super) fn workers_of_lost_coordinators(world: &mut World) -> Flow {
     world.create_topic("orders", 1, 3, 2)?;
     world.begin_work(60);

@@ -1,5 +1,5 @@
-//! Idle partitions. There are so many that a leader's keep-alives cannot cover every partition in
-//! time.
+//! Scenarios with idle partitions. They use so many partitions that a leader's periodic keep-alive
+//! requests to its followers cannot cover every partition in time.
 
 use super::replication::cast;
 use crate::sim::world::{Flow, Happening, World};
@@ -9,8 +9,8 @@ use pubsub_core::partition::{Input, Role};
 
 const PARTITIONS: u32 = 90;
 
-/// Retention trims an idle partition. Then its leader is cut off from the controller for a while,
-/// and can reach only the third broker.
+/// Retention deletes the old records of an idle partition. Then the partition's leader is cut off
+/// from the controller for a while, and can reach only the remaining one of the three brokers.
 pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
     let topic = world.create_topic("idle", PARTITIONS, 3, 2)?;
     let cast = cast(world)?;
@@ -42,7 +42,8 @@ pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
         },
     )?;
 
-    // Wait until the old leader's last replication responses are too old to let it rejoin the ISR.
+    // Wait before healing the network. The old leader's last replication responses must become so
+    // old that they cannot be used to add it to the ISR again.
     world.run_for(3_000)?;
     world.network.heal();
     within(world, 4_000, "it rejoins every ISR", |world| {

@@ -1,4 +1,5 @@
-//! Replica moves in which naive designs lose records.
+//! Scenarios that move replicas between brokers. A simpler design of the protocol would lose
+//! records in them.
 
 use crate::sim::world::{Flow, World};
 use pubsub_core::control::{Command, Ticket};
@@ -68,8 +69,9 @@ pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower is moved away and back. Its leader has a stale image, and may still count the
-/// progress that the follower reported before the move.
+/// A follower's replica is moved to another broker and then back. The partition's leader has a
+/// stale image, so it might still rely on the log position that the follower reported before the
+/// move.
 pub(super) fn replica_moved_away_and_back(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
     let leader = held[0];

@@ -13,8 +13,8 @@ use pubsub_core::partition::Acks;
 
 /// The time within which the cluster must serve requests again after a fault, in milliseconds.
 const RECOVERY_MS: u64 = 15_000;
-/// The latency limit for a fast publish, in milliseconds. It is far longer than a commit on healthy
-/// disks, and shorter than one sync of a slow disk.
+/// The longest time that a publish may take to count as fast, in milliseconds. The limit is far
+/// longer than a commit on healthy disks, and shorter than one sync of a slow disk.
 const FAST_MS: u64 = 150;
 
 /// Publishes twice a second for `ms` milliseconds, and calls `each` after every publish.
@@ -34,8 +34,8 @@ fn run_under_load(
     Ok(())
 }
 
-/// Checks that publishes are fast. The check lasts long enough to detect leadership moving back to
-/// the faulty broker.
+/// Checks that publishes are acknowledged quickly for 40 seconds. That is long enough for the check
+/// to fail if the partition's leadership moves back to a faulty broker.
 fn stays_fast(world: &mut World, partition: TopicPartition) -> Flow {
     for _ in 0..20 {
         world.publish_acked(partition, FAST_MS)?;
@@ -121,8 +121,9 @@ pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The syncs of all brokers become slow. The cluster must not move any leader or replica. If the
-/// controller then dies, it must be replaced only once.
+/// The disk syncs of all brokers become slow. The cluster must not move any leader or replica. If
+/// the controller then dies, the brokers must elect one new controller and keep it, without
+/// repeated elections.
 pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let before = world.image().map(|image| image.at);
@@ -151,7 +152,8 @@ pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Every message takes longer than a candidate's initial timeout.
+/// The controller dies while every message takes longer to arrive than the initial election timeout
+/// of a candidate.
 pub(super) fn all_links_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.network.delay = (280, 320);
@@ -161,7 +163,8 @@ pub(super) fn all_links_are_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A new cluster starts on links whose latency exceeds the initial timeout of the founding voters.
+/// A new cluster starts on slow links. The latency exceeds the initial timeout that the voters use
+/// while they create the cluster.
 pub(super) fn new_cluster_on_slow_links(world: &mut World) -> Flow {
     world.network.delay = (280, 320);
     starts_serving(world)
@@ -188,7 +191,8 @@ fn starts_serving(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower's disk is slow for six seconds, then fast for six, ten times.
+/// A follower's disk is slow for six seconds and then fast for six seconds. This cycle repeats ten
+/// times.
 pub(super) fn disk_is_slow_again_and_again(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let mut returns = 0;
@@ -208,8 +212,8 @@ pub(super) fn disk_is_slow_again_and_again(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader's replication requests get lost in both directions, while its heartbeats and reports
-/// arrive.
+/// All replication requests to and from one leader are lost, while that broker's heartbeats and
+/// health reports still arrive.
 pub(super) fn leader_reaches_no_follower(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.run_for(5_000)?;
@@ -233,7 +237,8 @@ pub(super) fn leader_reaches_no_follower(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The link between a leader and any other broker is cut, in one direction or both.
+/// The link between a partition's leader and one randomly chosen other broker is cut, in one
+/// direction or both.
 pub(super) fn one_link_is_cut(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let (peer, observer) = if world.rng.chance(500) {

@@ -1,4 +1,5 @@
-//! Lost responses and replaced leaders, from the clients' point of view.
+//! Scenarios in which a client's response is lost, or in which a client sends a request to a leader
+//! that has been replaced.
 
 use super::replication::{cast, new_leader};
 use crate::sim::drive::CONVERGE_MS;
@@ -31,9 +32,9 @@ pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
 }
 
 /// A leader does not know that it has been replaced, and lacks the records that its successor
-/// accepted. It sees a gap in a producer's sequence numbers, but must not report the producer's
-/// record as definitely not stored. Otherwise the producer would reuse the sequence number for
-/// another record.
+/// accepted. The old leader therefore sees a gap in a producer's sequence numbers. It must not
+/// respond that the producer's record is definitely not stored, because the producer would then
+/// reuse the sequence number for another record.
 pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let settled = |world: &mut World| !world.has_under_way(0, cast.partition);
@@ -67,8 +68,9 @@ pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     })
 }
 
-/// A leader that is unaware of its replacement gets a request for its in-memory state. It must not
-/// serve the request, because its successor has accepted newer records.
+/// A leader does not know that it has been replaced, and receives a request that it would serve
+/// from its in-memory state. It must not serve the request, because its successor has accepted
+/// newer records.
 pub(super) fn replaced_leader_answers_from_memory(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.ask_to_confirm(cast.leader, cast.partition);

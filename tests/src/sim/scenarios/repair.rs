@@ -8,12 +8,13 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 use pubsub_core::repair::{Coverage, fitted, may_replace_volume};
 
-/// How many of the newest batches are repaired. Older batches are skipped, because logs differ only
-/// near their ends.
+/// How many of the newest batches of a log are repaired. Older batches are skipped, because the
+/// logs of two replicas can differ only near their ends.
 const NEWEST_BATCHES: usize = 20;
 
-/// Repairs a broker's newest batches from each other replica, as if they were corrupt. Checks that
-/// no repair changes a batch, and returns how many copies from other replicas were accepted.
+/// Treats a broker's newest batches as corrupt, and attempts to repair each batch from each of the
+/// other replicas. Checks that every accepted copy equals the original batch. Returns the number of
+/// accepted copies.
 pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize> {
     let mut repairs = Vec::new();
     for source in world.ids().into_iter().filter(|id| *id != broker) {
@@ -64,8 +65,9 @@ fn find_corrupt_catalog(world: &mut World, broker: BrokerId) -> Flow {
     world.run_for(5_000)
 }
 
-/// Queries the other brokers about which of the corrupt broker's data they hold, and replaces the
-/// corrupt volume if their responses permit it. Returns whether the volume was replaced.
+/// Queries the other brokers to find out whether they hold the data that the broker `corrupt` had.
+/// If their responses show that it is safe, replaces that broker's volume with an empty one.
+/// Returns whether the volume was replaced.
 fn try_to_replace_volume(world: &mut World, corrupt: BrokerId) -> bool {
     let coverage = |id| {
         world
@@ -99,7 +101,8 @@ pub(super) fn corrupt_volume_is_replaced(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The corrupt volume has records that exist nowhere else.
+/// A broker's volume becomes corrupt while it holds the only replica of a partition. The volume
+/// must not be replaced, because its records exist nowhere else.
 pub(super) fn corrupt_volume_has_the_only_replica(world: &mut World) -> Flow {
     cast(world)?;
     let partition = TopicPartition {
@@ -120,8 +123,9 @@ pub(super) fn corrupt_volume_has_the_only_replica(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// One voter's catalog is corrupt, and a second voter loses its volume. The controller has not
-/// noticed that loss yet. Discarding the corrupt volume too would leave no majority of voters.
+/// The catalog on one voter's volume is corrupt. A second voter loses its volume, and the
+/// controller has not noticed that loss yet. The first voter must not discard its corrupt volume,
+/// because a majority of the voters would then have lost their election state.
 pub(super) fn corrupt_volume_has_a_needed_vote(world: &mut World) -> Flow {
     let cast = cast(world)?;
     find_corrupt_catalog(world, cast.leader)?;

@@ -1,4 +1,5 @@
-//! Counterexamples to naive replication, run against the production state machines.
+//! Scenarios in which a simpler replication protocol would fail. They run against the production
+//! state machines.
 
 use super::election::controller_but;
 use crate::sim::network::{Body, Packet, Verdict, kind};
@@ -89,7 +90,8 @@ pub(super) fn until_in_sync(
     })
 }
 
-/// Waits for a leader other than `old` that also considers itself the leader.
+/// Waits until the image names a leader other than `old`, and that broker also considers itself the
+/// leader. Returns the new leader.
 pub(super) fn new_leader(
     world: &mut World,
     partition: TopicPartition,
@@ -115,7 +117,8 @@ pub(super) fn new_leader(
     }
 }
 
-/// Returns whether a packet is a push with a high watermark above `high_watermark`.
+/// Returns whether a packet is a replication request that carries a high watermark above
+/// `high_watermark` for `partition`.
 fn tells_more(packet: &Packet, partition: TopicPartition, high_watermark: u64) -> bool {
     let Body::Push { request, .. } = &packet.body else {
         return false;
@@ -145,8 +148,8 @@ pub(super) fn isr_shrunk_before_commit(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The request to add a follower to the ISR is granted. The leader does not learn that, and loses
-/// contact with the follower.
+/// The controller accepts a leader's request to add a follower to the ISR. The leader does not
+/// learn that its request was accepted, and loses contact with the follower.
 pub(super) fn isr_expansion_not_counted(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -173,19 +176,22 @@ pub(super) fn isr_expansion_not_counted(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A new leader's high watermark lags. A replica that has reached it, but not the start of the
-/// leader's epoch, tries to join the ISR.
+/// A new leader's high watermark lags behind the records that are really committed. A replica
+/// attempts to join the ISR. Its log has reached that high watermark, but not the offset at which
+/// the new leader's epoch starts.
 pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    // The follower loses its session but not its data. It still replicates, but is not eligible for
-    // the ISR.
+    // Cut the follower off from the controller, so that its session expires. The follower keeps its
+    // data and still replicates from the leader, but it cannot be in the ISR without a session.
     world.network.isolate(cast.follower, [cast.controller]);
     until_in_sync(world, cast.partition, cast.follower, false)?;
     world.publish_acked(cast.partition, 3_000)?;
     world.run_for(1_500)?;
     world.network.isolate(cast.follower, [cast.leader]);
     let end = world.committed_end(cast.partition);
-    // The successor gets all four records, but learns only that the first is committed.
+    // Drop the replication requests that announce later high watermarks. The broker that will lead
+    // next then receives all four records published below, but learns only that the first record is
+    // committed.
     world.network.delay = (5, 8);
     world.network.rule(move |packet| {
         if tells_more(packet, cast.partition, end + 1) {
@@ -221,8 +227,8 @@ pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The leader dies right after an acknowledgement, before the followers have received the new high
-/// watermark.
+/// The leader dies right after it has acknowledged a publish, before the followers have received
+/// the new high watermark.
 pub(super) fn truncate_to_hw(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for _ in 0..4 {
@@ -303,8 +309,9 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     world.start(old);
     until_in_sync(world, cast.partition, old, true)?;
     world.run_for(1_000)?;
-    // A keep-alive proves that the logs match up to here. Its response arrives after the leader has
-    // appended more.
+    // Hold back the former leader's response to a keep-alive (a replication request without
+    // records) until the new leader has appended another record. The response proves only that the
+    // two logs matched when the keep-alive was sent.
     let probed = Cell::new(false);
     world.network.rule(move |packet| {
         if let Body::Push { request, .. } = &packet.body
@@ -323,8 +330,8 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
             Verdict::Pass
         }
     });
-    // Keep-alives cover the partitions of a link in rotation, so the one for this partition may
-    // take a while.
+    // Wait until a keep-alive response is held back. This may take a while, because each keep-alive
+    // between two brokers covers only some of their partitions, in rotation.
     world.run_until(15_000, |world| !world.network.held().is_empty())?;
     publish_some(world, new, cast.partition, Acks::All, 1)?;
     world.network.rule(move |packet| {
@@ -346,7 +353,8 @@ pub(super) fn unconfirmed_suffix_is_truncated(world: &mut World) -> Flow {
     diverge(world, on_old, on_new)
 }
 
-/// A deposed leader's pushes arrive after its successor committed other records.
+/// A leader's replication requests are delayed. They arrive after a new leader has taken over and
+/// committed different records.
 pub(super) fn follower_ignores_leader_epoch(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
@@ -371,8 +379,8 @@ pub(super) fn follower_ignores_leader_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader loses its volume and restarts immediately. It is still first in the ISR, which is
-/// already at its minimum size.
+/// A leader loses its volume and restarts immediately. The broker is still listed first in the ISR,
+/// and the ISR has already shrunk to `min_isr` members.
 pub(super) fn wiped_replica_still_in_isr(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -427,8 +435,9 @@ pub(super) fn join_request_outlives_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The last messages of a dead process arrive after the broker's next process has registered, and
-/// after that process has died too. The controller must not mistake them for a volume rollback.
+/// A broker restarts, and the last messages of its old process are delayed. They arrive after the
+/// broker's new process has registered and has died too. The controller must not conclude from
+/// these old messages that the broker's volume was rolled back.
 pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let id = cast.follower;
@@ -507,8 +516,8 @@ pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// After one of its two replicas is lost, a topic with a `min_isr` of 2 commits nothing until it
-/// has two again.
+/// A topic has two replicas and a `min_isr` of 2. After one replica is lost, the topic must commit
+/// nothing until it has two in-sync replicas again.
 pub(super) fn commits_with_too_few_copies(world: &mut World) -> Flow {
     let partition = pair(world, 2)?;
     let Some(entry) = world.entry(partition) else {
@@ -539,7 +548,8 @@ pub(super) fn commits_with_too_few_copies(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The only in-sync replica dies while a stale one is alive.
+/// A partition's only in-sync replica dies while an out-of-sync replica is alive. The out-of-sync
+/// replica must not become the leader.
 pub(super) fn stale_replica_is_not_elected(world: &mut World) -> Flow {
     let partition = pair(world, 1)?;
     let Some(entry) = world.entry(partition) else {

@@ -14,18 +14,19 @@ fn begin(world: &mut World) -> Flow {
     Ok(())
 }
 
-/// The ordinary mix of faults.
+/// Runs transactions under the `ordinary` mix of random faults.
 pub(super) fn transactions_under_faults(world: &mut World) -> Flow {
     under(world, one_ordinary)
 }
 
-/// Logs are truncated, reset and read back while transactions are open.
+/// Runs transactions under random replication faults. The faults cause logs to be truncated, reset
+/// and reloaded while transactions are open.
 pub(super) fn transactions_in_a_replication_storm(world: &mut World) -> Flow {
     under(world, one_replication_fault)
 }
 
-/// Runs transactions under `fault`. A transaction needs several commits in a row, so the cluster is
-/// healed after every few faults.
+/// Runs transactions while `fault` injects random faults. The cluster is healed after every few
+/// faults, because a transaction can complete only if several consecutive writes succeed.
 fn under(world: &mut World, fault: fn(&mut World, bool)) -> Flow {
     begin(world)?;
     let may_lose_volume = world.rng.chance(400);
@@ -47,8 +48,8 @@ fn under(world: &mut World, fault: fn(&mut World, bool)) -> Flow {
     world.heal_and_converge()
 }
 
-/// Runs without broker failures, so that many transactions complete. This gives late requests and
-/// replaced producers many chances to interfere.
+/// Runs without broker failures, so that many transactions complete. Delayed requests and replaced
+/// producers then have many chances to interfere with a later transaction.
 pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     begin(world)?;
     world.run_for(12_000)?;
@@ -59,8 +60,9 @@ pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The coordinator is cut off from its followers just before a commit, and the producer then dies.
-/// The coordinator can still reach the partitions.
+/// The transaction coordinator is cut off from the followers of its own log just before a
+/// transaction commits. The producer then dies. The coordinator can still send markers to the
+/// transaction's partitions.
 pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
     begin(world)?;
     for _ in 0..3 {

@@ -1,5 +1,5 @@
-//! Counterexamples in which a broker's volume, address or release changes: restored snapshots,
-//! replacements and other versions.
+//! Scenarios in which a broker's volume, address or release changes. For example, the volume is
+//! restored from a snapshot or replaced, or the broker restarts with another version.
 
 use super::election::{asked_again_without_memory, controller_but};
 use super::replication::{cast, isr};
@@ -11,7 +11,7 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 
-/// The longest wait for the cluster to recover between two steps of a script.
+/// The longest wait for the cluster to recover between two steps of a script, in milliseconds.
 const WHOLE_MS: u64 = 20_000;
 
 fn whole(world: &mut World) -> Flow {
@@ -22,10 +22,10 @@ fn whole(world: &mut World) -> Flow {
     })
 }
 
-/// A founding voter wins the promises of all other voters, and loses its volume before its first
-/// image reaches them. After restarting on an empty volume it receives only stale messages, so it
-/// runs for the same epoch again. The promises that were made to its old volume must not help it
-/// win.
+/// While a new cluster is being created, one voter wins the votes of all other voters. It loses its
+/// volume before its first image reaches those voters. It restarts on an empty volume and receives
+/// only stale messages, so it runs for the same epoch again. The votes that it won with its old
+/// volume must not count in this second election.
 pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     let proposer = |world: &World| {
         let mut held = world.network.held().iter();
@@ -121,8 +121,8 @@ pub(super) fn pv_rollback(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter promises an epoch, and its volume is rolled back to before the promise. Another
-/// candidate then requests its vote for the same epoch.
+/// A voter promises an epoch to a candidate. The voter's volume is then rolled back to a snapshot
+/// from before the promise. Another candidate then requests the voter's vote for the same epoch.
 pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -133,8 +133,8 @@ pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     asked_again_without_memory(world, World::roll_volume_back)
 }
 
-/// Candidates repeatedly request votes from voters that cannot write their promise file because the
-/// disk is full.
+/// Candidates repeatedly request votes from voters whose disks are full. Those voters cannot store
+/// their votes.
 pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -155,7 +155,8 @@ pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker's address is reused by another broker, so its messages reach the wrong receiver.
+/// One broker takes over the address of another broker. Messages for the address's previous owner
+/// therefore reach the wrong broker.
 pub(super) fn pod_new_ip_old_ip_reused(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for (one, other) in [(cast.follower, cast.leader), (cast.leader, cast.follower)] {

@@ -1,4 +1,5 @@
-//! The delivery of transaction requests, and the shell's task that writes markers.
+//! Simulates the delivery of transaction requests, and the broker task that writes commit and abort
+//! markers.
 
 use super::Write;
 use crate::sim::checks::Checked;
@@ -22,17 +23,19 @@ pub(super) const LATE_MS: u64 = 2_000;
 /// The pause between attempts to write a marker, in milliseconds.
 const MARKER_RETRY_MS: u64 = 200;
 
-/// What the response to a request is for.
+/// The kind of an in-flight request, with the data that is needed to handle its response.
 #[derive(Clone, Debug)]
 pub(super) enum Purpose {
     /// A producer's request to its coordinator.
     Step {
         life: u64,
         step: u64,
-        /// Set if the reply is the next producer id and epoch.
+        /// The decoder for the response. Set only if the response contains the producer's next id
+        /// and epoch.
         decoder: Option<Decoder<ProducerEpoch>>,
     },
-    /// The verification with the coordinator that precedes a write of transaction `index`.
+    /// A request that asks the transaction coordinator to verify a write of transaction `index`.
+    /// The write is sent after the verification succeeds.
     Verified {
         life: u64,
         step: u64,
@@ -63,8 +66,8 @@ pub(super) enum Participant {
     Group(GroupId),
 }
 
-/// A task that writes the markers of one transaction. It runs as long as its process does, even
-/// after another broker has become the coordinator.
+/// A task that writes the commit or abort markers of one transaction. The task keeps running even
+/// after another broker has become the coordinator, as long as its own broker process is alive.
 #[derive(Debug)]
 pub(super) struct Writer {
     broker: BrokerId,
@@ -79,8 +82,9 @@ pub(super) struct Writer {
 #[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 pub(crate) enum Message {
     Request(Ticket, GroupRequest),
-    /// A batch to append, and the number of its transaction. For records, this is the number that
-    /// the coordinator verified. For a marker, it is the transaction that the marker ends.
+    /// A batch to append, and the number of its transaction. For a batch of records, the number is
+    /// the one that the coordinator returned when it verified the write. For a marker, the number
+    /// identifies the transaction that the marker ends.
     Append(Ticket, TopicPartition, Batch, Option<TransactionNumber>),
     WriteMarkers(u64),
 }
@@ -176,9 +180,10 @@ impl World {
                     };
                     return self.replicas_input(id, input);
                 }
-                // A partition can reject a transaction's late requests only while it has the
-                // transaction's marker. Retention has deleted that marker, so the simulator drops
-                // the request, and treats a repeated marker as written.
+                // This request belongs to a transaction that has already ended, and retention has
+                // deleted the transaction's marker. Without the marker, the partition cannot
+                // recognize the request as late, so the simulator drops it. If the request repeats
+                // the marker, report it as written.
                 if batch.is_marker() {
                     self.transactor_appended(ticket, None);
                 }

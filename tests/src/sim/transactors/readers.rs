@@ -10,12 +10,14 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::ReplicaView;
 use std::collections::BTreeMap;
 
-/// The time within which an abandoned transaction must be aborted, in milliseconds. A late request
-/// may begin the transaction, and a new coordinator counts its timeout from the last record.
+/// The time within which an abandoned transaction must be aborted, in milliseconds. It includes
+/// `LATE_MS`, because a delayed request may begin the transaction. It includes the timeout twice,
+/// because a new coordinator counts the timeout again from the last record.
 const FINISH_MS: u64 = LATE_MS + 2 * TIMEOUT_MS.1;
 
 impl World {
-    /// Sometimes reads the offsets of a group, and the committed records of a random replica.
+    /// Randomly performs up to two reads. One reads the committed offsets of a group, and the other
+    /// reads the committed records from a random replica.
     pub(crate) fn read_committed(&mut self) -> Checked {
         if self.rng.chance(300) {
             let name = usize::from(self.rng.chance(500));
@@ -97,8 +99,8 @@ impl World {
         Ok(())
     }
 
-    /// Abandons all open transactions, which must time out. New producers must then commit, and
-    /// nothing may be incomplete.
+    /// Abandons all open transactions, and checks that they time out. Then checks that new
+    /// producers can commit transactions, and that no transaction is left partly applied.
     ///
     /// # Errors
     /// [`crate::sim::world::Stop`] if an invariant broke.
