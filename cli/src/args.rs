@@ -231,7 +231,8 @@ fn joined(help: &str) -> String {
 
 fn with_exit_codes(command: clap::Command) -> clap::Command {
     if command.is_disable_help_flag_set() {
-        // This command runs another program, which has its own help.
+        // A command without a help flag passes its arguments to another program, which prints its
+        // own help. Do not add the exit codes to such a command.
         return command;
     }
     if command.has_subcommands() {

@@ -63,7 +63,8 @@ command lists it. Files in a directory are not encrypted, so restrict access to 
 Credentials for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the AWS credentials file, or the role \
 of the pod, container or instance. Set AWS_REGION to the bucket's region.";
 
-/// The note that lists what a backup in the first format omits.
+/// Describes the data that is missing from a backup in the original format (`FORMAT_PLAIN`), which
+/// is used if a broker is older than 0.3.0.
 const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, out-of-order work queue acknowledgements, \
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
@@ -173,8 +174,9 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
         )
         .hint("upgrade the brokers, or back up into a directory"));
     }
-    // Reject a backup that is empty because the token has lost its grants. It would count as the
-    // newest backup, and so supersede the earlier ones that contain data.
+    // Fail if the backup would be empty only because the token may not read any topic, for example
+    // after its grants were revoked. The empty backup would become the newest one, and would
+    // supersede earlier backups that contain data.
     if manifest.topics.is_empty() && !manifest.omitted.is_empty() {
         return Err(Failure::refused(
             ProblemCode::Forbidden,
@@ -402,8 +404,9 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
     Ok(groups)
 }
 
-/// Omits the topics that a non-administrator may not read, and records the omissions. If the topics
-/// were `named` explicitly, an unreadable one is an error.
+/// Removes from the manifest the topics that the token may not read, and records them as omitted.
+/// Used if the token is not an administrator's. If `named` is true, the user selected the topics
+/// explicitly, so an unreadable topic is an error instead.
 async fn leave_out_unreadable(
     client: &Client,
     manifest: &mut Manifest,
@@ -464,7 +467,8 @@ async fn save_all(
     while let Some((index, saved)) = saving.next().await {
         let topic = &mut manifest.topics[index];
         match saved {
-            // A topic that was deleted in the meantime has no log, and is omitted at the end.
+            // `log` is `None` if the topic was deleted during the backup. `leave_out_replaced`
+            // later removes such a topic from the manifest.
             Ok(log) => topic.logs.extend(log),
             Err(failure) => {
                 failures.add(&topic.name, failure);
@@ -497,8 +501,9 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
         .map(|topic| (topic.name, topic.id))
         .collect();
     manifest.topics.retain(|topic| {
-        // Also require that all partitions were saved. The topic may have been deleted after only
-        // some were, and a broker with stale metadata may still list it.
+        // Keep a topic only if it still exists and all of its partitions were saved. The first
+        // check alone is not enough, because a broker with stale metadata may still list a topic
+        // that was deleted partway through the backup.
         let stays = there.get(&topic.name) == Some(&topic.id) && topic.is_complete();
         if !stays {
             say(&format!(
@@ -512,9 +517,11 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
     Ok(())
 }
 
-/// Warns about topics in which an open transaction may keep acknowledged records out of the backup.
+/// Warns about topics that have an open transaction. While a transaction is open, the backup omits
+/// the later records in its partitions, even if they were acknowledged.
 async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
-    // Brokers of 0.2.0 have no such route, and no transactions.
+    // Ignore a failed request. Brokers of version 0.2.0 do not have this API, and do not support
+    // transactions either.
     let Ok(all) = client.admin().transactions(None).await else {
         return;
     };

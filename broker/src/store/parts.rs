@@ -24,10 +24,10 @@ pub(super) struct Part {
     pub(super) log_end: Offset,
     pub(super) high_watermark: Offset,
     pub(super) verified: Verified,
-    /// The bytes of its extents.
+    /// The size in bytes of the replica's batches in segments, which is the sum over its extents.
     pub(super) bytes: u64,
-    /// The log end in the stored row. Appends to the head do not update the row, because that would
-    /// add a page to each commit.
+    /// The log end as last written to the replica's database row. Appends to the head do not update
+    /// that row, because the update would add a page write to each commit.
     pub(super) saved_end: Offset,
     /// Whether the stored row is out of date.
     pub(super) is_unsaved: bool,
@@ -52,7 +52,8 @@ impl Log {
             .map_or(self.part.log_end, |first| first.row.header.base)
     }
 
-    /// Returns the changes to producer state that are stored only in the head.
+    /// Returns the changes to the state of idempotent producers that are stored only with batches
+    /// in the head, and have not yet been written to the table `producer_batch`.
     pub(super) fn unsaved_producers(&self) -> Update {
         let unsaved = self
             .rows
@@ -158,7 +159,8 @@ fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Part> {
     })
 }
 
-/// Reads the columns `topic_id` and `no`.
+/// Reads a partition's identity from a row: the topic id from the column at `index`, and the
+/// partition number from the next column.
 pub(super) fn partition_at(
     row: &rusqlite::Row<'_>,
     index: usize,

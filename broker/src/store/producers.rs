@@ -1,8 +1,9 @@
 //! The stored state of idempotent producers.
 //!
-//! The table is sorted by partition, so writing it with each batch would add a page per partition
-//! to each commit. A batch in the head therefore carries its own change, and the table is updated
-//! together with the replica's row.
+//! The table `producer_batch` is sorted by partition. Updating it for every batch would make each
+//! commit write one more page per partition. Instead, each batch in the head is stored together
+//! with its change to the producer state. The table is updated later, when the replica's row in the
+//! table `part` is saved.
 
 use super::head::HeadRow;
 use super::numbers::{integer, unsigned};
@@ -42,7 +43,7 @@ pub(super) fn encode(producer: Option<Producer>, forgotten: &[(Uuid, Offset)]) -
     bytes.into()
 }
 
-/// The combined effect of some batches on the table.
+/// The combined changes that a sequence of batches makes to the table `producer_batch`.
 #[derive(Default)]
 pub(super) struct Update {
     forgotten: BTreeMap<Uuid, Offset>,
@@ -119,7 +120,8 @@ impl Update {
         Ok(())
     }
 
-    /// Returns what the table would hold after this update, in the order of the log.
+    /// Returns the rows that the table `producer_batch` would hold for the replica `part` after
+    /// this update, sorted by offset. Does not change the table.
     pub(super) fn stored(
         self,
         sql: &Connection,

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// The name prefix of a quarantine directory. A timestamp follows it.
 const PREFIX: &str = "corrupt-";
-/// The directory's name while the files are being moved. Creating the directory is the commit
-/// point.
+/// The name of the quarantine directory while files are being moved into it. Once this directory
+/// exists, the quarantine is final: after a crash, the next startup finishes the move.
 const UNFINISHED: &str = "corrupt.partial";
 
 /// A volume whose records cannot be opened. It stays locked, so that no other process can use it.
@@ -22,7 +22,8 @@ pub(crate) struct CorruptVolume {
 }
 
 impl CorruptVolume {
-    /// Returns `None` if nothing in the directory proves which broker the volume belongs to.
+    /// Locks the volume in `dir` and reads its election state. Returns `None` if either step fails,
+    /// because only the election state proves which broker the volume belongs to.
     pub(crate) fn open(dir: &Path) -> Option<Self> {
         let paths = Paths::new(dir);
         if !paths.meta.exists() && !paths.meta_copy.exists() {

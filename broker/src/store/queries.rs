@@ -14,13 +14,13 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of bytes that a search reads at a time.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// `count_bytes` does not measure an offset range that spans at least this many extents, because
-/// the reader of such a range is far behind.
+/// If an offset range spans at least this many extents, `count_bytes` does not measure its size. A
+/// reader with that much left to read is far behind in any case.
 const COUNTED_EXTENTS_MAX: usize = 32;
 
 impl Store {
-    /// Searches these offsets by the timestamps that Kafka clients see. It reads only the extents
-    /// whose timestamps can match.
+    /// Searches the records in `offsets` by timestamp, using the timestamps that Kafka clients see.
+    /// Reads only the extents whose timestamp bounds allow a match.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -34,9 +34,10 @@ impl Store {
         query: TimeQuery,
     ) -> Result<Option<Timestamped>, StoreError> {
         let mut search = TimeSearch::new(query, offsets.clone());
-        // The catalog has only upper bounds of timestamps, and deletions do not lower them. So
-        // first read the extent with the highest bound, to get an actual timestamp. Then read all
-        // extents whose bound is at least that timestamp.
+        // The catalog stores only an upper bound of each extent's timestamps, and deleting records
+        // does not lower that bound. The extent with the highest bound therefore need not hold the
+        // greatest timestamp. First read that extent to get an actual timestamp. Then read every
+        // extent whose bound is at least that timestamp.
         if query == TimeQuery::Greatest
             && let Some(span) = self.span(partition, offsets.clone(), query).await?
         {
@@ -69,7 +70,8 @@ impl Store {
             .await
     }
 
-    /// Feeds the batches of a span to a search, until its result is final.
+    /// Passes the batches in the offset range `span` to `search`. Stops early once the search has
+    /// its final result.
     async fn examine(
         &self,
         partition: TopicPartition,
@@ -77,13 +79,15 @@ impl Store {
         mut search: TimeSearch,
     ) -> Result<TimeSearch, StoreError> {
         while !span.is_empty() && search.floor_ms().is_some() {
-            // The permit also bounds the memory of concurrent searches.
+            // The permit limits the number of concurrent background reads, and thereby also the
+            // memory that concurrent searches use.
             let _turn = self.background_turn().await;
             let batches = self
                 .read(partition, span.start, span.end, STEP_BYTES_MAX)
                 .await?;
             span.start = batches.last().map_or(span.end, |last| last.end_offset());
-            // Decompression would block the async runtime for too long.
+            // Examine the batches on a blocking thread, because decompressing them would block the
+            // async runtime for too long.
             let examined = tokio::task::spawn_blocking(move || {
                 for batch in &batches {
                     search.examine(batch).map_err(|error| StoreError::Corrupt {
@@ -99,9 +103,9 @@ impl Store {
         Ok(search)
     }
 
-    /// Returns the approximate size in bytes of the batches at these offsets, excluding this
-    /// broker's batch headers. If the size is at least `enough`, the result may be any number from
-    /// `enough` upward.
+    /// Returns the approximate size in bytes of the batches in `offsets`, excluding their headers.
+    /// Counting may stop once the size reaches `enough`, so a result of `enough` or more is not
+    /// exact.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -187,8 +191,8 @@ fn span(
         TimeQuery::Greatest => in_head.as_ref().map_or(0, |(ms, _)| *ms),
     };
 
-    // The extents are filtered here and not in SQL, because a corrupt or missing one must not be
-    // skipped.
+    // Compare the timestamps here instead of in an SQL condition, so that every extent is verified.
+    // An SQL condition would silently skip an extent whose row is corrupt or missing.
     let log_start = || {
         shared
             .part(partition)

@@ -1,5 +1,6 @@
-//! Reading: a few read-only connections on blocking threads. None holds a snapshot of
-//! `pubsub.sqlite` for longer than a query, so that the write-ahead log can be restarted.
+//! Reads from the store, which use a small pool of read-only connections on blocking threads. No
+//! connection holds a snapshot of `pubsub.sqlite` for longer than one query, because an open
+//! snapshot prevents SQLite from restarting the write-ahead log.
 
 use super::error::{OpenError, StoreError};
 use super::row::Row;
@@ -75,7 +76,8 @@ impl Readers {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .pop();
-            // The pool lacks a connection if a reader has panicked while holding it.
+            // Open a new connection if none is idle. That happens if an earlier read panicked and
+            // never returned its connection to the pool.
             let connection = match idle {
                 Some(connection) => connection,
                 None => open_reader(&pool.shared.segments.paths.records)
@@ -125,7 +127,8 @@ impl Readers {
         .await
     }
 
-    /// Returns all rows of a page, if they are in the head and cheap to open.
+    /// Returns the rows that `page` requests, if all of them are in the head and can be decoded
+    /// cheaply enough for the calling task to do it. Otherwise returns `None`.
     fn few_head_rows(&self, page: &Page) -> Option<Vec<Row>> {
         let logs = self.shared.logs();
         let log = logs
@@ -197,8 +200,8 @@ impl Page {
                 base_offset,
                 detail: error.to_string(),
             };
-            // A range that compaction has emptied yields no parts, and the read continues with the
-            // next record.
+            // For consumers, a batch whose records were all removed by compaction yields an empty
+            // `parts`. The read then continues with the next batch.
             let parts = match self.form {
                 Form::Stored => vec![stored],
                 Form::Plain => stored
@@ -222,8 +225,9 @@ impl Page {
 
     fn finish(self, filled: Result<(), StoreError>) -> Result<Vec<Batch>, StoreError> {
         match filled {
-            // The batches before a corrupt one are intact. The next read begins at the corrupt
-            // batch and reports it.
+            // If the read reached a corrupt batch after some intact ones, return the intact batches
+            // without an error. The caller's next read begins at the corrupt batch and gets the
+            // error.
             Err(error) if self.batches.is_empty() || !error.is_damage() => Err(error),
             _ => Ok(self.batches),
         }

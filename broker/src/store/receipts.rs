@@ -1,5 +1,6 @@
-//! The receipts of publishes with an idempotency key: one table for all replicas, in the order of
-//! arrival.
+//! Storage of receipts. A receipt records a publish that had an idempotency key, so that a retry of
+//! the publish is recognized as a duplicate. One table holds the receipts of all replicas, in the
+//! order of arrival.
 //!
 //! Receipts are encrypted like batches, because the hashes in them would let an attacker confirm a
 //! guessed key or value.
@@ -66,8 +67,8 @@ impl ReceiptRow {
         Ok(())
     }
 
-    /// Returns the row's receipts with the remaining time of their window. A row that cannot be
-    /// read counts as expired.
+    /// Decrypts and decodes the row's receipts, and sets the time that remains of their
+    /// deduplication window. If the row cannot be read, its receipts are treated as expired.
     fn open(&self, sealer: &Sealer) -> StoredReceipts {
         let plain = match self.seal {
             None => Some(self.data.clone()),
@@ -95,7 +96,7 @@ impl ReceiptRow {
     }
 }
 
-/// Inserts rows, and then deletes those with the given ids.
+/// Inserts the rows in `added`, and then deletes the rows whose ids are in `removed`.
 pub(super) fn write(
     sql: &Connection,
     added: &[ReceiptRow],

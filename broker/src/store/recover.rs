@@ -22,7 +22,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The committer's initial state. See the committer's fields of the same names.
+/// The state that startup reads from disk to initialize the `Committer`. Each field is documented
+/// at the `Committer` field of the same name.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) head: Head,
@@ -56,8 +57,8 @@ pub(super) fn load_verified(
     }
     let (logs, found) = load(&sql, visit)?;
 
-    // Unlike the digest, these checks show where the corruption is. They also find corruption that
-    // occurred before the file had checksums.
+    // The digest checked below shows only that something in the file is corrupt, whereas these
+    // checks show where. They also find corruption that occurred before the file had checksums.
     for (partition, log) in &logs {
         check_log(&sql, *partition, log)?;
     }
@@ -156,8 +157,9 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> rusqlite::Result<Ve
     shared.logs().iter().map(replica).collect()
 }
 
-/// Checks that the extents and the head reach from the log start to the log end without a gap, and
-/// that their sizes add up.
+/// Checks that a log's extents and head batches cover all offsets from the log start to the log end
+/// without a gap. Also checks that the sizes of the extents add up to the total in the replica's
+/// row.
 fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(), StoreError> {
     let misfit = |detail: String| Err(StoreError::Misfit { partition, detail });
     let log_start = log.part.log_start;
@@ -228,8 +230,9 @@ pub(super) fn check_segments(
                 Err(error) if is_corruption(&error) => is_corrupt = true,
                 other => other.map_err(|source| OpenError::sqlite(&path, source))?,
             }
-            // Make the journal's deletion durable. If the journal reappeared after a power loss,
-            // its rollback could invalidate the file size that is recorded below.
+            // Sync the directory to make the deletion of the rollback journal durable. Otherwise
+            // the journal could reappear after a power loss. SQLite would then roll the segment
+            // back, and the file size that is recorded below could be wrong.
             sync_directory(&paths.segments).map_err(io("sync", &paths.segments))?;
         }
         let length = std::fs::metadata(&path).map_or(0, |found| found.len());

@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// An extent larger than this many bytes, such as one in a migrated file, is repaired in pieces of
-/// this size.
+/// An extent larger than this many bytes is repaired in pieces of this size. Such large extents
+/// occur, for example, in a file that was migrated from a release without segments.
 const PIECE_BYTES: u64 = 4 << 20;
 
 /// The location of a corrupt batch.
@@ -61,7 +61,7 @@ impl Store {
         partition: TopicPartition,
         offset: Offset,
     ) -> Result<bool, StoreError> {
-        // The batch may begin below the log start.
+        // Start no earlier than the log start, because the corrupt batch may begin below it.
         let from = self
             .shared
             .part(partition)
@@ -102,9 +102,10 @@ impl Store {
         };
 
         // Replicas compact independently, so copying only this range could bring back a deleted
-        // key: one replica may still have the old value while the other has already removed the
-        // tombstone. If the log is compacted and the copy differs in size from the extent, copy the
-        // whole log instead.
+        // key. For example, one replica may still have the key's old value, while the other has
+        // already removed the tombstone that deleted it. Therefore, if the log is compacted and the
+        // fetched batches differ in size from the local extent, copy the whole log from the other
+        // replica.
         let is_compacted = corrupt.is_compacted
             || piece.compacted_end.is_some()
             || self.clean(partition).await?.0.end > 0;
@@ -155,9 +156,10 @@ impl Store {
         Ok(true)
     }
 
-    /// Collects replacement batches for the extent that holds `offset`. At and above `local_start`,
-    /// local batches that are intact are used instead of fetched ones, so that two replicas with
-    /// different corrupt batches can repair each other.
+    /// Collects the batches that will replace the extent that holds `offset`. Batches below
+    /// `local_start` are always fetched from the other replica. From `local_start` on, a batch is
+    /// fetched only if the local one is corrupt. This lets two replicas repair each other when
+    /// different batches of the same extent are corrupt on each.
     async fn collect<F: Future<Output = Vec<Batch>>>(
         &self,
         partition: TopicPartition,
@@ -263,7 +265,8 @@ impl Store {
             .await?;
         let extent = extent.filter(|extent| extent.start <= offset);
         if extent.is_none() {
-            // Either the log was just truncated, or the catalog has lost a row.
+            // No extent holds the offset. Either the log was just truncated, or the catalog has
+            // lost a row. Verify the catalog to detect the second case.
             self.scrub_catalog().await?;
         }
         Ok(extent.map(|extent| (extent, part.log_start)))

@@ -1,6 +1,8 @@
-//! Finding the part of a log that exceeds its topic's size or age limit. Whole extents are
-//! evaluated from the catalog alone. Only the extent in which the limit falls is read from its
-//! segment, and in that extent only the batches to be deleted are read in full.
+//! Finds the part of a log that exceeds its topic's size or age limit.
+//!
+//! Most extents are either deleted or retained as a whole, which is decided from the catalog alone.
+//! Only the extent that contains the boundary between deleted and retained batches is read from its
+//! segment. Within that extent, record data is read only for the batches that will be deleted.
 
 use super::catalog::{self, Extent};
 use super::error::StoreError;
@@ -14,8 +16,9 @@ use rusqlite::Connection;
 /// Maximum number of extents and batches that one scan evaluates. The next scan continues after
 /// them.
 const STEPS_MAX: usize = 100_000;
-/// An extent that covers at most `1 / SLACK_FRACTION` of the retention limit is not split. It is
-/// deleted once all of it has expired, so its oldest batches are deleted slightly late.
+/// Retention does not split an extent whose size or time span is at most `1 / SLACK_FRACTION` of
+/// the retention limit. Such an extent is deleted once all of its batches have expired, so its
+/// oldest batches are deleted slightly late.
 pub(crate) const SLACK_FRACTION: i64 = 100;
 
 /// A topic's retention limits for each partition.
@@ -98,7 +101,8 @@ impl Scan {
         !self.is_over()
     }
 
-    /// Evaluates a whole extent. Returns false if its batches must be evaluated one by one.
+    /// Tries to decide whether a whole extent is deleted or retained. Returns false if its batches
+    /// must be evaluated one by one.
     fn extent(&mut self, extent: &Extent) -> bool {
         let is_surplus = self.is_too_large(self.bytes.saturating_sub(extent.bytes));
         if extent.end <= self.log_start || is_surplus || self.is_too_old(extent.max_ts) {
@@ -123,7 +127,8 @@ impl Scan {
     }
 }
 
-/// Scans a log that has no extents. Returns `None` if the log has extents.
+/// Finds the expired batches of a log that is stored entirely in the head. Returns `None` if the
+/// log also has batches in segments.
 pub(super) fn expired_in_head(
     shared: &Shared,
     partition: TopicPartition,
@@ -158,8 +163,9 @@ pub(super) fn expired(
         log.rows
             .partition_point(|stored| stored.row.header.base < extents_end)
     };
-    // Batches that were flushed after the snapshot are not counted, which errs on the side of
-    // retaining records.
+    // Whether the head still begins where the catalog snapshot ends. If it does not, batches were
+    // flushed from the head after the snapshot was taken. The scan does not count those batches, so
+    // it may retain too many records but never too few.
     let continues = |log: &&Log| {
         log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start)
     };
@@ -176,8 +182,9 @@ pub(super) fn expired(
             .range(..head_first(log))
             .map(|stored| stored.row.bytes)
             .sum();
-        // Cap the size from the stored row at the size known in memory. The row could be outdated,
-        // which its checksum would not reveal.
+        // Limit the size read from the replica's database row to the size known in memory.
+        // Corruption could have reverted the row to an older version, which would still have a
+        // valid checksum.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
             ..Scan::new(log, kept)
@@ -195,8 +202,9 @@ pub(super) fn expired(
                 (0..extent.end, Columns::Header),
                 |row| scan.batch(&row),
             )?;
-            // The scan relied on header columns, which have no checksum of their own. Verify them
-            // against the batches before those are deleted.
+            // The scan used only the header columns of the rows, which have no checksum of their
+            // own. Before the expired batches are deleted, read them in full to verify those
+            // columns.
             shared.verify_batches(
                 partition,
                 &extent,

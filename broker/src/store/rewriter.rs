@@ -1,9 +1,10 @@
-//! The background thread that moves batches: from the head into segments, and from old segments
-//! into new ones.
+//! The background thread that moves batches from the head into segments, and from old segments into
+//! new ones.
 //!
-//! Every move syncs the copy, commits the catalog, and only then releases the source. All moves run
-//! on this thread, so only truncations and deletions can change a source during a move. The commit
-//! checks for those.
+//! A move first writes and syncs the copy, then commits the change to the catalog, and only then
+//! releases the original batches. All moves run on this thread, so only a truncation or a deletion
+//! can change the original batches during a move. The catalog commit checks whether either has
+//! happened.
 
 mod flush;
 mod holes;
@@ -69,7 +70,7 @@ impl Rewriter {
                 }
                 Ok(Request::Flush(done)) => {
                     self.must_flush = true;
-                    // One flush for each table.
+                    // The head consists of two tables, and each call flushes at most one of them.
                     self.try_flush()?;
                     self.try_flush()?;
                     let _ = done.send(());
@@ -107,8 +108,8 @@ impl Rewriter {
                         Some(true) => Duration::ZERO,
                         Some(false) | None => tick,
                     };
-                // Run the deletion step immediately, so that the next segment is chosen without
-                // delay.
+                // The rewrite of a segment has ended. The deletion step chooses the next segment to
+                // rewrite, so run that step immediately.
                 if has_copied == Some(true) && reclaim.is_idle() {
                     delete_at = Instant::now();
                 }
@@ -122,7 +123,8 @@ impl Rewriter {
         Ok(())
     }
 
-    /// Flushes a table if one is due. Returns false if the flush had to be postponed.
+    /// Flushes one of the head's two tables into segments, if a flush is due. Returns false if the
+    /// flush had to be postponed.
     fn try_flush(&mut self) -> Result<bool, StoreError> {
         let flushed = self.flush();
         let is_full = flushed.as_ref().is_err_and(StoreError::is_full);

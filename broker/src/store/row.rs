@@ -6,7 +6,8 @@ use bytes::Bytes;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 
-/// The columns that [`Header::read`] and [`Row::read`] expect after the one that gives the offset.
+/// The columns that [`Header::read`] and [`Row::read`] expect in a query result. They must follow a
+/// first column from which the caller derives the batch's offset.
 pub(super) const HEADER_COLUMNS: &str =
     "count, leader_epoch, base_ts, max_ts, crc, flags, seal, length(data)";
 
@@ -56,7 +57,8 @@ pub(super) struct Row {
     /// An upper bound of the producer timestamps of the batch's records.
     pub(super) producer_ts: i64,
     pub(super) flags: u16,
-    /// The row of the table `key` for the key that encrypted the batch.
+    /// The id of the row in the table `key` that identifies the batch's encryption key. `None` if
+    /// the batch is not encrypted.
     pub(super) seal: Option<i64>,
     /// The length of the stored data.
     pub(super) bytes: u64,
@@ -80,7 +82,8 @@ impl Row {
         }
     }
 
-    /// Reads [`HEADER_COLUMNS`], and the data from the column after them unless that is null.
+    /// Builds a `Row` from a query result that has [`HEADER_COLUMNS`] followed by the data column.
+    /// If the data column is null, `data` is empty.
     pub(super) fn read(
         base: Offset,
         producer_ts: i64,

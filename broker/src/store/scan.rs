@@ -16,7 +16,8 @@ pub(super) struct Scan<'a> {
     partition: TopicPartition,
     /// The offsets that remain to be read.
     wanted: Range<Offset>,
-    /// The replica's id and [`Shared::truncations`] before the last rows were read.
+    /// The replica's id and the value of [`Shared::truncations`] just before the previous read. If
+    /// either has changed since, the log may have been recreated or truncated.
     history: (i64, u64),
 }
 
@@ -36,9 +37,12 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Returns the next batches, or none at the end of the scan. Stops after the batch that brings
-    /// the total size to `bytes_max` or more. If `continues` is set, the scan also ends when the
-    /// log is no longer a continuation of the batches returned earlier.
+    /// Returns the next batches, or an empty list at the end of the scan. Stops after the batch
+    /// that brings the total size to `bytes_max` or more.
+    ///
+    /// Set `continues` if the result will be combined with batches from earlier calls. The scan
+    /// then also ends if the next batch may not follow those batches, for example because the log
+    /// was truncated.
     ///
     /// # Errors
     /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], or an SQLite error.
@@ -90,12 +94,14 @@ impl<'a> Scan<'a> {
             };
             let extent =
                 catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
-            // A concurrent rewrite, trim or deletion can explain a failure, so retry, but only if
-            // the state has changed since the last attempt.
+            // A read can fail merely because a rewrite, trim or deletion ran concurrently. So retry
+            // a failed read, but only if the log or the extent has changed since the previous
+            // attempt.
             let attempt = (part, from, extent, truncations);
             if let Some((_, error)) = failed.take_if(|(before, _)| *before == attempt) {
-                // The offset was removed by a truncation that is committed but not yet visible in
-                // memory.
+                // An odd `truncations` means that a truncation is in progress. If the extent is
+                // missing at such a time, the truncation has removed it from the catalog but has
+                // not yet updated the in-memory state. That is the end of the log, not an error.
                 return if extent.is_none() && !truncations.is_multiple_of(2) {
                     Ok((part, Vec::new()))
                 } else {

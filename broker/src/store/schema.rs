@@ -10,10 +10,11 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use std::path::Path;
 
-/// The first offset that cannot be stored. The row ids in a migrated file have 40 bits for the
-/// offset.
+/// The lowest offset that is too large to store. The limit comes from files migrated from releases
+/// without segments, whose row ids have only 40 bits for the offset.
 pub(crate) const OFFSET_END: u64 = 1 << 40;
-/// The segment that was `pubsub.sqlite` before its migration.
+/// The number of the "migrated file". When a volume from a release without segments is upgraded,
+/// its old `pubsub.sqlite` becomes the segment with this number.
 pub(super) const MIGRATED: i64 = 0;
 pub(super) const SEGMENT_PAGE_BYTES: u64 = 16 << 10;
 const SEGMENT_APPLICATION_ID: i64 = 0x5053_4253;
@@ -32,10 +33,12 @@ pub(crate) struct FileKind {
     application_id: i64,
     /// One migration for each schema version, starting from an empty file.
     migrations: &'static [&'static str],
-    /// A file of this version or older is upgraded in place only up to this version.
-    /// [`super::migrate`] converts it from there.
+    /// The last schema version before a format change that cannot be applied in place. A file of
+    /// this version or older is upgraded in place only up to this version, and [`super::migrate`]
+    /// then converts it to the newer format.
     barrier: usize,
-    /// Completes the last migration.
+    /// Runs after the SQL of the last entry in `migrations`, in the same transaction, for upgrade
+    /// steps that need Rust code.
     finish: fn(&Connection) -> rusqlite::Result<()>,
 }
 
@@ -57,8 +60,8 @@ pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind = FileKind {
     ..RECORDS
 };
 /// The schema of `pubsub.sqlite` that a downgrade to release 0.2.0 writes. It is deliberately one
-/// version older than the last schema without segments, so that 0.2.0 upgrades the file and creates
-/// its own views in the process.
+/// version older than the schema that 0.2.0 uses. Release 0.2.0 therefore upgrades the file when it
+/// starts, and that upgrade creates the SQL views that 0.2.0 expects.
 pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
     migrations: RECORDS.migrations.split_at(UNSEGMENTED - 1).0,
     barrier: 0,
@@ -96,7 +99,8 @@ CREATE TABLE producer_batch(part INTEGER NOT NULL, pid BLOB NOT NULL, base_offse
     first_seq INTEGER NOT NULL, count INTEGER NOT NULL, ts INTEGER NOT NULL, PRIMARY KEY(part, pid, base_offset)) WITHOUT ROWID;
 ";
 
-/// Adds the boot count of the last startup that used the file. It is unknown for an older file.
+/// Adds the column `boot`: the broker's boot count (the number of times it has started) when it
+/// last opened this file. The column is null in a file that was just upgraded.
 const RECORDS_3: &str = "
 ALTER TABLE volume ADD COLUMN boot INTEGER;
 ";
@@ -104,8 +108,9 @@ ALTER TABLE volume ADD COLUMN boot INTEGER;
 /// Changes only the views, which now show whether a batch is compressed.
 const RECORDS_4: &str = "";
 
-/// Changes no table. From this version on, a row of `part` may not reflect the replica's newest
-/// batches, which earlier versions would treat as corruption.
+/// Changes no table. From this version on, a replica's row in `part` may lag behind its newest
+/// batches. Earlier releases would treat that as corruption, so the version number is raised to
+/// make them reject the file.
 const RECORDS_5: &str = "";
 
 /// Adds the compaction progress of logs.
@@ -159,8 +164,9 @@ CREATE TABLE accepted(one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT 
 CREATE TABLE event(id INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER NOT NULL, event TEXT NOT NULL);
 ";
 
-/// Adds the storage id of the candidate that a promise was made to. A promise from before this
-/// version has no storage id, but still prevents its epoch from being granted to another broker.
+/// Adds the storage id (the identity of the volume) of the candidate that this broker voted for. A
+/// vote stored before this version has no storage id, but it still prevents this broker from voting
+/// for another broker in the same epoch.
 const META_2: &str = "
 ALTER TABLE volume ADD COLUMN voted_storage BLOB;
 ";
@@ -170,15 +176,16 @@ const META_3: &str = "
 CREATE TABLE records_file(one INTEGER PRIMARY KEY CHECK(one = 1), boot INTEGER);
 ";
 
-/// Adds a row for each topic of the accepted image, so that a change writes only the affected
-/// topics. `topics` is their number, or null if the image is still stored as a single text.
+/// Stores each topic of the accepted image in its own row, so that a metadata change writes only
+/// the affected topics. The column `accepted.topics` holds the number of those rows, or null if the
+/// image is still stored as a single text.
 const META_4: &str = "
 CREATE TABLE topic(id BLOB PRIMARY KEY, sha256 BLOB NOT NULL, entry BLOB NOT NULL) WITHOUT ROWID;
 ALTER TABLE accepted ADD COLUMN topics INTEGER;
 ";
 
-/// Adds a digest and a write counter, which show whether a copy of the file is intact, and which of
-/// the two is newer.
+/// Adds a digest and a write counter. The broker keeps two copies of `meta.sqlite`. The digest
+/// shows whether a copy is intact, and the counter shows which copy is newer.
 const META_5: &str = "
 CREATE TABLE last_write(generation INTEGER NOT NULL, digest INTEGER NOT NULL);
 ";
@@ -281,7 +288,8 @@ pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
     }
 }
 
-/// Creates a segment to be appended to. Its first append makes it durable.
+/// Creates a segment file and returns a connection for appending to it. The file is not synced
+/// here, so it becomes durable only with the first append.
 pub(super) fn create_segment(
     path: &Path,
     id: i64,

@@ -24,7 +24,7 @@ pub(crate) struct Scrubbed {
 }
 
 impl Store {
-    /// Returns the offsets of each replica.
+    /// Returns each replica's offset range, from its log start to its log end.
     pub(crate) fn ranges(&self) -> Vec<(TopicPartition, Range<Offset>)> {
         self.shared
             .logs()
@@ -122,8 +122,8 @@ fn step(
     };
     if let Some(Extent { segment, .. }) = extent {
         shared.segments.drop_cache(segment);
-        // Check explicitly, because a connection that is open for appends can still read a deleted
-        // file.
+        // Check explicitly that the segment file still exists. A read would not detect a deleted
+        // file, because a connection that is held open for appends can still read it.
         if shared.segments.is_missing(segment) && catalog::extent_at(sql, part.id, from)? == extent
         {
             return unreadable();
@@ -159,7 +159,8 @@ fn verify_catalog(shared: &Shared) -> Result<bool, StoreError> {
             return Err(corrupt(format!("{} was deleted", path.display())));
         }
     }
-    // A new connection has no cached pages.
+    // Open a new connection, so that the checks read from the file instead of from pages that
+    // SQLite has cached.
     let sql = schema::open_reader(&paths.records).map_err(|error| match error {
         OpenError::Sqlite { source, .. } => source.into(),
         other => corrupt(other.to_string()),

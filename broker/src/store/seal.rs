@@ -83,13 +83,14 @@ impl StorageKey {
 /// Returns the keyed hash function for a volume's key index. Without the storage key, an attacker
 /// cannot use the hashes to test a guess of a record's key.
 pub(super) fn index_hasher(key: Option<&StorageKey>, storage_id: StorageId) -> Hmac<Sha256> {
-    // The salts of the batch keys have a different length, so this key differs from all of them.
+    // This salt has a different length than the salts from which batch encryption keys are derived.
+    // The derived hashing key therefore differs from every batch encryption key.
     let salt = [b"key index".as_slice(), storage_id.0.as_bytes()].concat();
     let (derived, _) = key.unwrap_or(&StorageKey([0; 32])).session(&salt);
     <Hmac<Sha256> as KeyInit>::new_from_slice(&derived).expect("HMAC takes keys of any length")
 }
 
-/// One derived key.
+/// An encryption key that was derived from a storage key for one run of the broker process.
 struct Session {
     key_id: KeyId,
     cipher: Aes256Gcm,
@@ -98,7 +99,8 @@ struct Session {
 /// Encrypts new batches and decrypts stored ones. Shared by all threads.
 pub(crate) struct Sealer {
     sessions: BTreeMap<i64, Session>,
-    /// The row of the table `key` with which this process encrypts; `None` if it stores plaintext.
+    /// The id of the row in the table `key` that identifies the key used to encrypt new batches.
+    /// `None` if new batches are stored unencrypted.
     active: Option<i64>,
     nonces: AtomicU64,
 }
@@ -108,8 +110,10 @@ pub(crate) struct Sealer {
 pub(crate) struct Unopened;
 
 impl Sealer {
-    /// Derives the session keys of earlier runs from the given storage keys. Also returns the seals
-    /// (rows of the table `key`) that match none of the given keys, each with its key id.
+    /// Builds a `Sealer` that can decrypt stored batches. Each row of the table `key` describes the
+    /// session key of an earlier run of the broker, which is derived again from the matching
+    /// storage key in `keys`. Also returns the row id and key id of each row that matches none of
+    /// `keys`.
     pub(super) fn load<'a>(
         connection: &Connection,
         keys: impl Iterator<Item = &'a StorageKey> + Clone,
@@ -172,7 +176,8 @@ impl Sealer {
         seal.is_none() || self.key_of(seal).is_some()
     }
 
-    /// Returns whether the volume has ever been used with one of the given keys.
+    /// Returns whether the volume has ever been used with one of the storage keys that this
+    /// `Sealer` was given.
     pub(super) fn has_keys(&self) -> bool {
         !self.sessions.is_empty()
     }
@@ -187,13 +192,15 @@ impl Sealer {
         self.active.is_some()
     }
 
-    /// Returns the bytes to store for a batch, and the row of the table `key` with which they are
-    /// encrypted.
+    /// Returns the bytes to store for a batch, and the id of the row in the table `key` that
+    /// identifies their encryption key. If encryption is off, returns the batch's bytes unchanged
+    /// and `None`.
     pub(crate) fn seal(&self, partition: TopicPartition, batch: &Batch) -> (Bytes, Option<i64>) {
         self.seal_bytes(partition, batch.base_offset(), batch.count(), batch.bytes())
     }
 
-    /// Like [`Sealer::seal`], for arbitrary bytes that are bound to a partition, offset and count.
+    /// Like [`Sealer::seal`], but encrypts arbitrary bytes. `partition`, `base_offset` and `count`
+    /// are authenticated as associated data, so decryption needs the same values.
     pub(super) fn seal_bytes(
         &self,
         partition: TopicPartition,

@@ -1,8 +1,9 @@
 //! Segment files, and the connections to them.
 //!
-//! A segment uses a rollback journal, because that mode writes appended pages only once. In that
-//! mode, readers and the writer exclude each other. Within this process they therefore share one
-//! connection per segment, and hold it only while they copy rows.
+//! A segment uses SQLite's rollback journal mode, because that mode writes appended pages only
+//! once. In that mode, a file cannot be read and written at the same time. The readers and the
+//! writer in this process therefore share one connection per segment, and lock the connection only
+//! while they copy rows.
 
 use super::catalog::Extent;
 use super::error::{StoreError, io_error, is_passing};
@@ -18,8 +19,9 @@ use std::time::Instant;
 
 /// Maximum number of unused segments that stay open.
 const IDLE_MAX: usize = 64;
-/// Splitting an extent adds up the sizes of the batches on one side. It stops at this many bytes,
-/// and estimates the size instead.
+/// To split an extent, `split` adds up the sizes of the batches on one side of the split point.
+/// Once the sum reaches this many bytes, it stops reading and estimates the size of that side
+/// instead.
 const MEASURED_BYTES_MAX: u64 = 32 << 20;
 
 /// One segment, which is opened at its first use.
@@ -74,7 +76,8 @@ impl Segments {
         file
     }
 
-    /// Runs `work` with the segment's connection. Opening it rolls an interrupted append back.
+    /// Runs `work` with the connection to a segment, and opens the segment first if necessary. When
+    /// a segment is opened, SQLite rolls back any append that a crash interrupted.
     pub(super) fn with<T>(
         &self,
         id: i64,
@@ -104,8 +107,9 @@ impl Segments {
     pub(super) fn drop_cache(&self, id: i64) {
         let file = self.file(id);
         let mut slot = file.lock();
-        // `self.open` and this function hold two references. Any further one means that the segment
-        // may be open for appends, so its connection must stay open.
+        // If only `self.open` and this function hold a reference to the file, drop the cache by
+        // closing the connection. With more references, the segment may be open for appends, so the
+        // connection must stay open and is only told to release its memory.
         if Arc::strong_count(&file) == 2 {
             *slot = None;
         } else if let Some(sql) = &*slot {
@@ -219,8 +223,9 @@ impl Segments {
         if holder.first().is_none_or(|row| row.header.base != at) {
             return Ok(None);
         }
-        // An extent of a migrated file may hold gigabytes. So measure only the shorter side, and
-        // estimate its size if it exceeds `MEASURED_BYTES_MAX`.
+        // An extent in a file migrated from a release without segments may hold gigabytes, so
+        // reading all batch sizes could be slow. Measure only the side of `at` that has fewer
+        // offsets. If that side exceeds `MEASURED_BYTES_MAX`, estimate its size.
         let reads_left = at - extent.start <= extent.end - at;
         let side = if reads_left {
             extent.start..at

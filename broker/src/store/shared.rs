@@ -76,8 +76,9 @@ impl Shared {
         verified
     }
 
-    /// Marks the extents of a segment to be checked and repaired. It marks the last offset of each
-    /// extent, because the last batches are the ones that a truncated file has lost.
+    /// Reports each extent of a segment as possibly corrupt, so that it is checked and repaired.
+    /// The last offset of each extent is reported, because a file that was cut short has lost its
+    /// last batches.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
         for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
             .into_iter()

@@ -49,8 +49,9 @@ pub(super) fn load(
     recover::check_segments(&shared, records, &found.head)?;
     for (seal, found) in unknown {
         let is_needed = match keys::count_batches(&shared, records, Some(seal), 1) {
-            // Assume that the key is needed. The corrupt segment has held batches encrypted with
-            // it, and those may still be readable.
+            // A segment is corrupt, so its batches cannot be counted. Assume that the missing key
+            // is needed: the segment has held batches encrypted with that key, and some of them may
+            // still be readable.
             Err(StoreError::Corrupt { .. }) => true,
             count => count.map_err(|error| OpenError::of_store(&path, error))? > 0,
         };
@@ -89,8 +90,9 @@ pub(super) fn load(
     Ok((shared, found))
 }
 
-/// Shrinks `pubsub.sqlite`. This erases the records that remain in its free pages and dead rows,
-/// which may be unencrypted or encrypted with an earlier key.
+/// Shrinks `pubsub.sqlite` with `VACUUM`. This erases deleted records that still remain in free
+/// pages or in obsolete rows of the head. Such records may be unencrypted, or encrypted with an
+/// earlier key.
 fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
     let transaction = records.unchecked_transaction()?;
     let mut head = found.head;
@@ -141,8 +143,8 @@ impl Launch {
         let (jobs, queue) = mpsc::channel(STORE_QUEUE_MAX);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let (end, ended) = watch::channel(None);
-        // Only segments are re-encrypted, so batches with a stale key must first be flushed from
-        // the head.
+        // If the head has batches that are not encrypted with the current key, flush it. The
+        // rewriter can re-encrypt a batch only after the batch has been moved into a segment.
         let must_flush = shared
             .logs()
             .values()
@@ -207,8 +209,8 @@ impl Launch {
     }
 }
 
-/// Runs the writer, then stops the rewriter and closes the files. Returns the failure of whichever
-/// failed first.
+/// Runs the writer until it exits, then stops the rewriter and closes the files. If either the
+/// writer or the rewriter failed, returns the error that occurred first.
 fn supervise(
     writer: Writer,
     queue: mpsc::Receiver<Job>,

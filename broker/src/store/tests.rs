@@ -43,8 +43,8 @@ const C: TopicPartition = TopicPartition {
     topic: TopicId(Uuid::from_u128(0xc)),
     partition: 0,
 };
-/// With segments of this size, the head is flushed at 64 KiB, and commits of 8 KiB always bypass
-/// it.
+/// A small segment size, in bytes. With this size, the head is flushed when it reaches 64 KiB, and
+/// a commit of 8 KiB always goes directly into a segment instead of the head.
 const SMALL: u64 = 128 << 10;
 const KEY_1: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const KEY_2: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
@@ -104,7 +104,8 @@ impl Store {
             .is_ok_and(|repaired| repaired.is_some())
     }
 
-    /// Waits until there is no background work left, after flushing the head if `flushes`.
+    /// Waits until the store has no background work left. If `flushes` is true, the head is flushed
+    /// first.
     async fn drain(&self, flushes: bool) {
         let (done, drained) = oneshot::channel();
         self.request(Request::Drain(flushes, done)).await.unwrap();
@@ -166,7 +167,8 @@ fn produced(base: Offset, count: u64, epoch: u32) -> Batch {
         .unwrap()
 }
 
-/// A write that appends to a log of one epoch and leaves its start where it was.
+/// Returns a write that appends `batches` to a log in leader epoch 1. Pass the log's current start
+/// as `log_start` to leave it unchanged.
 fn append(partition: TopicPartition, log_start: Offset, batches: Vec<Batch>) -> ReplicaWrite {
     let log_end = batches.last().unwrap().end_offset();
     ReplicaWrite {
@@ -188,7 +190,8 @@ fn append(partition: TopicPartition, log_start: Offset, batches: Vec<Batch>) -> 
     }
 }
 
-/// The first write of a log, with the start of its epoch.
+/// Returns the first write of a new log. It appends `batches` and records that leader epoch 1
+/// starts at offset 0.
 fn begin(partition: TopicPartition, batches: Vec<Batch>) -> ReplicaWrite {
     ReplicaWrite {
         epoch_starts: vec![(LeaderEpoch(1), 0)],
@@ -245,7 +248,8 @@ fn spans(batches: &[Batch]) -> Vec<(Offset, Offset)> {
         .collect()
 }
 
-/// Copies the files as a crash would leave them, at a moment without background work.
+/// Waits for background work to finish, and then copies the files of the open store into a new
+/// directory. The copy looks like the volume after a crash.
 async fn copy_of(store: &Store) -> TempDir {
     store.drain(false).await;
     let dir = &store.shared.segments.paths.dir;
@@ -267,7 +271,8 @@ async fn copy_of(store: &Store) -> TempDir {
     copy
 }
 
-/// Flips a byte of the stored batch at `base` of a closed volume's first log.
+/// Corrupts a batch in a closed volume by flipping one bit of byte `at`. The batch is the one at
+/// offset `base` in the log with id 1, stored in `table` of `file`.
 fn flip(file: &Path, table: &str, base: i64, at: usize) {
     let file = Connection::open(file).unwrap();
     let which = format!("WHERE part = 1 AND base_offset = {base}");

@@ -1,5 +1,5 @@
-//! One transaction of `pubsub.sqlite`. It works on drafts of the logs, which replace those in
-//! memory only after the commit.
+//! One SQLite transaction on `pubsub.sqlite`. The transaction changes drafts of the logs' in-memory
+//! state. The drafts replace the real in-memory state only after the commit.
 
 use super::append::{Appender, Run};
 use super::catalog::{self, Extent};
@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 static NO_ROWS: VecDeque<Arc<HeadRow>> = VecDeque::new();
 
-/// A change to a log: its head loses `skip` rows at the front, and gains `added`.
+/// A change to a log's in-memory state. The first `skip` rows are removed from the log's head, and
+/// the rows in `added` are appended.
 pub(super) struct Change {
     pub(super) part: Part,
     pub(super) skip: usize,
@@ -77,7 +78,8 @@ impl Draft<'_> {
         parts::save(sql, self.partition, &mut self.part)
     }
 
-    /// Replaces extents in the catalog. The replica must be saved afterwards.
+    /// Replaces the extents `old` with `new` in the catalog. This changes the replica's size, so
+    /// the caller must call `save` afterwards.
     pub(super) fn swap(
         &mut self,
         sql: &Connection,
@@ -145,8 +147,9 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Takes the draft of a stored log. Unless an error occurs, the caller must return the draft
-    /// with `put`. Otherwise all changes to the log are lost.
+    /// Removes a log's draft from the transaction and returns it, creating the draft if necessary.
+    /// Returns `None` if the log does not exist. Unless an error occurs, the caller must hand the
+    /// draft back with `put`, or all changes to the log are lost.
     pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
         if let Some(draft) = self.drafts.remove(&partition) {
             return draft;
@@ -166,8 +169,8 @@ impl<'a> Transaction<'a> {
         self.drafts.insert(partition, draft);
     }
 
-    /// Changes a log and saves it, unless the log was deleted or reset and no longer has the id
-    /// `part`. Returns whether it changed the log.
+    /// Applies `edit` to a log and saves the result. Does nothing if the log no longer has the id
+    /// `part`, which means that it was deleted or reset. Returns whether the log was changed.
     pub(super) fn edit(
         &mut self,
         partition: TopicPartition,
@@ -178,7 +181,8 @@ impl<'a> Transaction<'a> {
         let mut is_edited = false;
 
         if let Some(draft) = draft.as_mut().filter(|draft| draft.part.id == part) {
-            // Save first, while the head rows that hold the producer changes still exist.
+            // Save the replica before the edit. Unsaved changes to producer state are stored only
+            // in head rows, and the edit may remove those rows.
             if draft.part.is_unsaved {
                 draft.save(self.sql)?;
             }
@@ -192,12 +196,14 @@ impl<'a> Transaction<'a> {
         Ok(is_edited)
     }
 
-    /// Saves the outdated rows of the logs in this transaction and of the logs in `others`.
+    /// Updates the row in the table `part` of each replica whose row is out of date. Covers the
+    /// replicas that this transaction has touched, and those in `others`.
     pub(super) fn save_all(
         &mut self,
         others: impl Iterator<Item = TopicPartition>,
     ) -> rusqlite::Result<()> {
-        // Taking a log and putting it back gives it a draft.
+        // Create a draft for each log in `others`, so that the next loop includes it. `take`
+        // creates the draft, and `put` stores it.
         for partition in others {
             let draft = self.take(partition);
             self.put(partition, draft);
@@ -211,7 +217,8 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Deletes a row from the head. A new row needs no deletion, because it is not inserted yet.
+    /// Deletes a row from the head table. Does nothing for a row that was added in this
+    /// transaction, because such a row has not been inserted yet.
     pub(super) fn delete_row(&mut self, stored: &HeadRow) -> rusqlite::Result<()> {
         if stored.id < self.first_new_id {
             self.head.delete(self.sql, stored.dead())?;
@@ -219,9 +226,10 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Writes the new batches of `topics` directly into segments, which `appender` must have
-    /// prepared. The older batches of the same logs are moved out of the head too, because the head
-    /// may hold only the end of a log.
+    /// Writes the new batches of `topics` directly into segments. The caller must already have
+    /// prepared `appender` for those topics. Any older batches that the same logs have in the head
+    /// are moved too, because a log's batches in the head must always come after its batches in
+    /// segments.
     pub(super) fn bypass_head(
         &mut self,
         appender: &mut Appender,
@@ -234,7 +242,8 @@ impl<'a> Transaction<'a> {
                 .last()
                 .is_some_and(|last| last.id >= self.first_new_id);
             if has_new && topics.contains_key(&draft.partition.topic) {
-                // Save first, while the head rows that hold the producer changes still exist.
+                // Save the replica before its rows are removed from the head. Unsaved changes to
+                // producer state are stored only in those rows.
                 draft.save(self.sql)?;
                 moved.push(MovedRows {
                     partition: draft.partition,
@@ -244,7 +253,8 @@ impl<'a> Transaction<'a> {
             }
         }
 
-        // The segments are synced here, before the catalog names their new extents.
+        // Write and sync the segments first. The catalog may refer to the new extents only after
+        // their data is durable.
         let runs = moved.iter().map(|log| Run {
             partition: log.partition,
             part: log.part,
@@ -285,7 +295,8 @@ impl<'a> Transaction<'a> {
             .collect();
         new_rows.sort_unstable_by_key(|(_, row)| row.id);
 
-        // The last new row carries the digest. Without one, the digest is stored separately.
+        // The file's digest (whole-file checksum) is stored in the last new head row. If the
+        // transaction wrote something but added no head rows, store the digest separately.
         for (index, (part, row)) in new_rows.iter().enumerate() {
             let is_last = index + 1 == new_rows.len();
             self.head.insert(self.sql, *part, row, is_last)?;

@@ -1,4 +1,5 @@
-//! The stored state of transactions: one row for each transactional batch that is still relevant.
+//! The stored state of producers' transactions. The table `transaction_batch` has one row for each
+//! transactional batch or marker that the replica still needs to track.
 
 use super::numbers::{integer, unsigned};
 use super::schema::OFFSET_END;
@@ -7,7 +8,7 @@ use pubsub_core::partition::{ReplicaWrite, TransactionBatch};
 use pubsub_core::record::transaction::{Part, ProducerEpoch};
 use rusqlite::{Connection, params};
 
-/// Indexed by the value of the column `kind`.
+/// Maps a value of the column `kind`, used as the index, to the kind of transactional batch.
 const PARTS: [Part; 3] = [Part::Records, Part::Commit, Part::Abort];
 
 /// Updates the stored transaction rows for a write. `added` lists the transactional batches that

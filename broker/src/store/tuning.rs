@@ -23,12 +23,14 @@ impl Tuning {
         }
     }
 
-    /// A head table of this size is flushed. At twice the size, writes wait for the flush.
+    /// Returns the size in bytes at which one of the head's two tables is flushed into segments. If
+    /// the whole head reaches twice this size, writes wait for the flush.
     pub(super) fn head_bytes(self) -> u64 {
         self.segment_bytes / 2
     }
 
-    /// An extent of this size gets no more batches, which bounds the work of splitting one.
+    /// Returns the size in bytes at which an extent is full, so that further batches start a new
+    /// extent. The limit bounds the work needed to split an extent.
     pub(super) fn extent_bytes(self) -> u64 {
         self.segment_bytes / 64
     }

@@ -107,8 +107,9 @@ pub(super) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The file suffixes of a database in WAL mode, in deletion order. The database is deleted first,
-/// because a database that is left without its log may be inconsistent.
+/// The filename suffixes of the files of a database in WAL mode, in deletion order. The main
+/// database file is deleted first. If the write-ahead log were deleted first, a crash could leave
+/// an inconsistent database behind.
 pub(super) const SQLITE_FILES: &[&str] = &["", "-wal", "-shm"];
 
 /// Removes the files with these suffixes in order, skipping those that do not exist.
@@ -220,15 +221,17 @@ fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'stati
         .find(|known| known.as_bytes() == name)
 }
 
-/// Returns the name of a FUSE file system if its mount entry shows that it is remote. `mounts` is
-/// the text of `/proc/self/mountinfo`, and `device` identifies the file system in it. Many FUSE
-/// file systems are local, such as those that encrypt, merge or convert.
+/// Returns the name of a FUSE file system if its mount entry shows that it is remote. The check is
+/// needed because many FUSE file systems are local, such as those that encrypt or merge local
+/// directories. `mounts` is the text of `/proc/self/mountinfo`, and `device` is the device number
+/// to look up in that text.
 fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
     let mount = mounts
         .lines()
         .rfind(|line| line.split(' ').nth(2) == Some(device))?;
-    // The fields after the dash are type, source and options. Programs that do not set their own
-    // type often give their name as the source.
+    // In a line of `mountinfo`, the fields after the dash are the type, the source and the options.
+    // Check both the type and the source, because a FUSE program that does not set its own type
+    // often puts its name in the source field.
     let (_, told) = mount.split_once(" - ")?;
     let mut told = told.split(' ');
     let kind = told.next()?.trim_start_matches("fuse.");
@@ -257,8 +260,9 @@ pub(super) fn sync_directory(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Creates the ballast file if it is missing. A disk that is too full for it is not an error; there
-/// is then no reserve to release.
+/// Creates the ballast file if it is missing. The file reserves disk space that can be released
+/// when the disk is full. If there is no space to create it, the broker logs a warning and runs
+/// without that reserve.
 pub(crate) fn lay_ballast(paths: &Paths) {
     if has_ballast(paths) {
         return;
@@ -266,7 +270,8 @@ pub(crate) fn lay_ballast(paths: &Paths) {
     let bytes = vec![0xb5; usize::try_from(BALLAST_BYTES).expect("one MiB")];
     if let Err(error) = std::fs::write(&paths.ballast, bytes) {
         tracing::warn!(%error, path = %paths.ballast.display(), "no disk space for the ballast file (the reserve for a full disk)");
-        // A partial file is useless. If it can't be removed, the next startup detects it.
+        // Remove the partly written file. A failure is ignored, because the next startup detects
+        // that the file has the wrong size.
         let _ = std::fs::remove_file(&paths.ballast);
     }
 }
@@ -303,7 +308,9 @@ pub(crate) struct Space {
 /// The default free-space threshold for rejecting records is 5 % of the file system, but at least
 /// this many bytes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// Free bytes that not even group state may use, because deletions and the metadata need them.
+/// The free disk space, in bytes, that is reserved for deletions and cluster metadata. Consumer
+/// group state may still be written after new records are rejected, but it may not use this last
+/// reserve.
 const RESERVE_KEPT_BYTES: u64 = 16 << 20;
 
 impl Space {
@@ -376,9 +383,10 @@ impl Space {
             .unwrap_or_else(|| FREE_BYTES_MIN.max(self.total_bytes() / 20))
     }
 
-    /// Returns whether new records must be rejected. Free pages inside the records file count as
-    /// free space. However, a quarter of the threshold must be free outside the file, because the
-    /// write-ahead log grows before pages are reused.
+    /// Returns whether new records must be rejected for lack of disk space. Reusable free pages
+    /// inside `pubsub.sqlite` count toward the required free space, `free_bytes_min`. However, at
+    /// least a quarter of that amount must be free on the file system itself, because a write first
+    /// grows the write-ahead log and only later reuses those pages.
     pub(crate) fn is_full(&self) -> bool {
         let free = self.free_bytes();
         let least = self.free_bytes_min();
@@ -387,7 +395,8 @@ impl Space {
             || free.saturating_add(self.reusable.load(Ordering::Relaxed)) < least
     }
 
-    /// Returns whether group state may still be written, even if new records are rejected.
+    /// Returns whether there is enough disk space to write consumer group state. This can still be
+    /// true when the disk is too full to accept new records.
     pub(crate) fn has_reserve(&self) -> bool {
         self.free_bytes() >= RESERVE_KEPT_BYTES.min(self.free_bytes_min() / 4)
     }

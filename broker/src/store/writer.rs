@@ -23,10 +23,11 @@ use tokio::sync::{mpsc, oneshot};
 /// the process stops.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(30);
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
-/// If the head was flushed within this time, its dead rows are not deleted individually, because
-/// the next flush will remove them.
+/// If the head was last flushed less than this long ago, the rows of deleted batches are left in
+/// the head table. Another flush is then likely to follow soon, and it empties the whole table.
 const BUSY_HEAD: Duration = Duration::from_secs(60);
-/// Maximum number of dead head rows that one [`Job::Save`] deletes.
+/// Maximum number of obsolete rows (rows of deleted batches) that one [`Job::Save`] removes from
+/// the head.
 const DEAD_ROWS_MAX: usize = 10_000;
 
 /// Called on the writer's thread once a write is synced. Must not block.
@@ -40,7 +41,8 @@ pub(super) enum Job {
         done: Done,
     },
     NameTopics(Vec<(TopicId, TopicName)>),
-    /// Write the outdated rows of replicas, and delete dead rows of the head.
+    /// Update the replicas' rows in the table `part` that are out of date, and remove the rows of
+    /// deleted batches from the head.
     Save(oneshot::Sender<()>),
     Close,
 }
@@ -92,12 +94,13 @@ impl Writer {
             retry_while_disk_full(|| self.turns.with(|committer| self.commit(committer, &group)))?;
             self.record_commit_metrics(&group, started);
 
-            // Only now are the writes durable, so nobody may hear of them earlier.
+            // Acknowledge the writes only after the commit, because they are not durable before it.
             if acknowledge(group).is_break() {
                 return Ok(());
             }
 
-            // A checkpoint may follow, which must not delay the acknowledgements.
+            // `after_commit` may run a slow checkpoint, so call it only after the writes have been
+            // acknowledged.
             self.turns.with(Committer::after_commit)?;
 
             let head_bytes = self.turns.head_bytes.load(Ordering::Relaxed);
@@ -127,8 +130,8 @@ impl Writer {
         }
     }
 
-    /// Commits a group in one transaction. Large shares go straight into segments, and the rest
-    /// into the head.
+    /// Commits a group of jobs in one transaction. If the group writes a large amount to a topic,
+    /// that topic's batches go directly into a segment. All other batches go into the head.
     fn commit(&self, committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {
         let direct = self.direct_topics(group, committer.sync_time);
         if !direct.is_empty() {
@@ -144,8 +147,8 @@ impl Writer {
             let prepared = appender.prepare(&self.shared, &direct, register_segment);
 
             match prepared.and_then(|()| commit_group(committer, group, &direct)) {
-                // Fall back to the head: another program is reading the segment, or only the head
-                // has space.
+                // The direct write to a segment failed temporarily: another program is reading the
+                // segment, or there is no disk space for it. Write the batches to the head instead.
                 Err(error) if error.is_passing() => {}
                 result => return result,
             }
@@ -154,13 +157,15 @@ impl Writer {
         commit_group(committer, group, &BTreeMap::new())
     }
 
-    /// Returns the topics whose batches in this group bypass the head. Each maps to `true`, which
-    /// asks for a segment of its own.
+    /// Returns the topics whose batches in this group of jobs are written directly into segments
+    /// instead of the head. Every value in the map is `true`, which tells the appender to give the
+    /// topic a segment of its own.
     fn direct_topics(&self, group: &[Job], sync_time: Duration) -> BTreeMap<TopicId, bool> {
         let tuning = self.shared.tuning;
         let writes = || group.iter().flat_map(Job::writes);
 
-        // If the whole group is too small, so is each topic's share of it.
+        // Fast path: if all writes together are too small to go directly into a segment, no single
+        // topic's writes can be large enough.
         let group_bytes = writes().map(SealedWrite::bytes).sum();
         if !tuning.is_direct(group_bytes, 1, sync_time) {
             return BTreeMap::new();
@@ -270,7 +275,8 @@ fn take_commit_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     group
 }
 
-/// Acknowledges the jobs of a committed group in order. Breaks if the writer must exit.
+/// Acknowledges the committed jobs in order. Returns `ControlFlow::Break` if one of them is
+/// `Job::Close`, which means that the writer must exit.
 fn acknowledge(group: Vec<Job>) -> ControlFlow<()> {
     let mut flow = ControlFlow::Continue(());
     for job in group {
@@ -286,8 +292,8 @@ fn acknowledge(group: Vec<Job>) -> ControlFlow<()> {
 }
 
 /// Runs a transaction, and retries it after a pause while the disk is full. The retry is safe
-/// because the transaction was rolled back before anything was synced, so its outcome is known,
-/// unlike after a failed sync.
+/// because a transaction that hits a full disk is rolled back before anything is synced. A failed
+/// sync, in contrast, leaves the outcome unknown and is never retried.
 fn retry_while_disk_full<T>(
     mut work: impl FnMut() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {

@@ -1,9 +1,9 @@
-//! Compaction of topics that keep the newest record of each key. Every broker compacts its own
+//! Compaction of topics that keep only the newest record of each key. Every broker compacts its own
 //! replicas, one at a time, while appends and deletions continue.
 //!
-//! A log is compacted again once the number of new records reaches the number that its previous
-//! compaction retained. This bounds the work per record, and keeps a log at most twice as long as
-//! necessary.
+//! A log is compacted again once it has received as many new records as the previous compaction
+//! retained. This bounds the compaction work per record. It also keeps a log from growing to more
+//! than twice its compacted length.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
@@ -140,8 +140,9 @@ struct Now {
 enum Next {
     /// When compaction is due.
     Due(Due),
-    /// At this time, in milliseconds since 1970. With a compaction lag, whether compaction is due
-    /// depends on the ages of the records.
+    /// Read the state again at this time, in milliseconds since 1970. Used if the topic has a
+    /// minimum or maximum compaction lag. Whether compaction is due then depends on the ages of the
+    /// records, which must be checked periodically.
     At(i64),
 }
 
@@ -171,10 +172,10 @@ impl Next {
 /// The conditions under which it is worthwhile to compact a log again.
 #[derive(Clone, Copy)]
 struct Due {
-    /// Compaction is due once the visible end reaches this offset.
+    /// Compaction is due once the end of the records that consumers can see reaches this offset.
     end: Offset,
-    /// The time at which the tombstones have been retained for long enough, in milliseconds
-    /// since 1970. Compaction is also due then.
+    /// Compaction is also due at this time, in milliseconds since 1970. By then the log's
+    /// tombstones have been retained for long enough to be removed.
     settled_ms: i64,
 }
 
@@ -196,9 +197,9 @@ impl Due {
     }
 }
 
-/// Compacts a log up to its visible end if compaction is due, in as many rounds of `keys_max` keys
-/// as necessary. Returns the resulting progress, or `None` if the log changed in the meantime and
-/// must be retried.
+/// If compaction is due, compacts a log up to the last record that consumers can see. The work is
+/// split into rounds that each handle about `keys_max` keys. Returns the log's compaction progress,
+/// or `None` if the log changed in the meantime and the compaction must be retried.
 async fn compact(
     store: &Store,
     partition: TopicPartition,
@@ -227,7 +228,8 @@ async fn compact(
     {
         return Ok(Some(clean));
     }
-    // The newest batch is always kept, so that a reader that crosses a gap finds a record after it.
+    // Never compact the newest batch. A reader that skips a range of removed records then always
+    // finds a record after that range.
     let newest = store.read(partition, last, visible_end, 1).await?;
     let limit = newest.first().map_or(0, Batch::base_offset);
     store.key_index().begin_compaction(partition).await;
@@ -275,8 +277,9 @@ async fn first_after(
     Ok(range.start)
 }
 
-/// Returns whether the oldest uncompacted batch is past the maximum lag. The newest batch does not
-/// count, because it is always kept.
+/// Returns whether the oldest uncompacted batch is older than the topic's maximum compaction lag.
+/// Returns false if that batch is also the newest one in the log, because the newest batch is never
+/// compacted.
 async fn is_overdue(
     store: &Store,
     partition: TopicPartition,
@@ -293,7 +296,8 @@ async fn is_overdue(
         .is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
 }
 
-/// Removes the records in a range whose key has a newer record. Returns the same as [`compact`].
+/// Runs one round of compaction: removes each record in `range` for which `newest` lists a newer
+/// record with the same key. The return value has the same meaning as that of [`compact`].
 async fn round(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -420,8 +424,9 @@ fn decide(
                 },
             )),
             Fate::Joins(grown) => {
-                // If the preceding gap is not among the changes yet, it is already on disk, and
-                // `before` is its stored form.
+                // The removed batch is merged into the preceding gap (a placeholder batch for
+                // removed records). If `changes` has no entry for that gap yet, the gap is already
+                // on disk, so add a change that replaces its stored form, `before`.
                 let gap = Change {
                     old: before.expect("what is joined lies before"),
                     new: None,
@@ -627,8 +632,8 @@ mod tests {
             (204, 204, 2)
         );
         assert_eq!(records(&store, 0).await, left);
-        // Compaction is not due until as many records have arrived as were retained. A day later,
-        // the tombstone is removed too.
+        // One new record does not trigger a compaction, because the previous compaction retained
+        // two records. A day later the tombstone has expired, so compaction runs and removes it.
         publish(&store, 204, &[("z", Some("5"))]).await;
         assert_eq!(
             round(&store, LOG, &view(0, 205), Some(6)).await.unwrap(),
@@ -649,8 +654,8 @@ mod tests {
     async fn a_log_with_more_keys_than_a_round_holds_is_finished_without_another_publish() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        // A round reads at least one step of `STEP_BYTES`, which holds about ten records of this
-        // size.
+        // Use values of 100 kB to force several rounds. Regardless of its key limit, a round reads
+        // at least `STEP_BYTES`, which is about ten of these records.
         let keys = (0..25).map(|key| key.to_string()).collect::<Vec<_>>();
         let value = format!("\"{}\"", "x".repeat(100_000));
         let twice: Vec<_> = keys
@@ -827,8 +832,9 @@ mod tests {
         while store.read(LOG, 0, 4, usize::MAX).await.unwrap()[0].base_offset() < 2 {}
         let new = Some(old.gap_after(None));
         let changes = vec![Change { old, new }];
-        // Batches below the log start are removed lazily. Whether or not this change is applied,
-        // they are never read.
+        // Compact a batch that is now below the log start. The result is ignored: such batches are
+        // removed lazily, so the change may or may not be applied. In both cases, reads must not
+        // return the batch.
         let _ = store.compact(LOG, 3, changes, None).await.unwrap();
         assert_eq!(
             records(&store, 0).await,

@@ -26,11 +26,13 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The header with the key of a record that compaction has removed.
+/// The header that carries the original record's key in a dead letter, if compaction removed the
+/// record before it could be copied.
 const KEY_HEADER: &str = "dead-letter-key";
-/// Maximum number of copies in flight.
+/// Maximum number of records that are being copied to dead-letter topics at the same time.
 const AT_ONCE: usize = 32;
-/// Timeout for one copy. A copy that times out is retried later.
+/// Timeout for writing one record to its dead-letter topic. A write that times out is retried
+/// later.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes dead letters until cancelled.
@@ -56,7 +58,8 @@ async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLet
         DeadLetterOutcome::Later
     });
 
-    // If the receiver is gone, the coordinator has changed, and its successor repeats the request.
+    // A failed send is ignored. It means that the group has a new coordinator, which will request
+    // this dead letter again.
     let _ = reply.send(outcome);
 }
 
@@ -101,7 +104,9 @@ async fn write_dead_letter(
         }
         // This replica does not have the record yet.
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
-        // If the offset is below the log start, retention removed the record, not compaction.
+        // The record is missing from a compacted topic. If its offset is not below the log start,
+        // compaction removed it, so write a dead letter that reports the removal. Below the log
+        // start, retention removed it.
         None if topic.entry.config.compact && *offset >= page.log_start => {
             let key = key_at(&reading, dead_letter).await;
             notice(dead_letter, &topic.name, key)
@@ -110,8 +115,9 @@ async fn write_dead_letter(
     };
 
     let Some(copy) = copy else {
-        // The record is already a dead letter, and is not copied again. Only its worker may drop
-        // it. Otherwise it keeps being redelivered.
+        // The failed record is itself a dead letter in its dead-letter topic, so it is not copied
+        // again. Finishing the job therefore discards the record, which is allowed only if a worker
+        // explicitly requested it. Otherwise the record keeps being redelivered.
         return Ok(if dead_letter.by_worker {
             DeadLetterOutcome::Done
         } else {
@@ -119,10 +125,12 @@ async fn write_dead_letter(
         });
     };
 
-    // Check before every copy, because the grants may have changed since the topic was chosen.
+    // Authorize every write to the dead-letter topic, because the grants may have changed since
+    // that topic was chosen as the destination.
     let DeadLetter { to, principal, .. } = dead_letter;
     if authorize(service, &topic.name, group, to.as_ref(), principal.as_ref()).is_err() {
-        // The job stays open, and its group's description reports the reason.
+        // Not authorized: leave the job unfinished and retry later. Users see the reason when they
+        // describe the consumer group.
         return Ok(DeadLetterOutcome::Later);
     }
     let destination = dead_letter_topic(service, &topic, to.as_ref()).await?;
@@ -133,8 +141,8 @@ async fn write_dead_letter(
         return Ok(DeadLetterOutcome::Later);
     }
 
-    // The dead letters of one partition stay together, even if the destination has fewer
-    // partitions.
+    // All dead letters from one source partition go to the same destination partition. The modulo
+    // handles a destination with fewer partitions than the source.
     let partition = place.partition % destination.partitions().max(1);
     service
         .append_internal(&destination, partition, copy, TIMEOUT)
@@ -143,8 +151,9 @@ async fn write_dead_letter(
     Ok(DeadLetterOutcome::Done)
 }
 
-/// Returns the details of a record that only Kafka clients see, read from a replica that has
-/// committed it. Returns `None` unless a Kafka client published the record.
+/// Reads a stored record from the broker `replica`, on which the record must be committed. Returns
+/// the record's Kafka-specific details, which only Kafka clients can see. Returns `None` if the
+/// record was not published by a Kafka client.
 async fn kafka_form(
     broker: &Broker,
     replica: BrokerId,
@@ -165,8 +174,8 @@ async fn kafka_form(
         stored_at(broker.inner.questions.peers(), &peer_base, place, offset).await
     };
 
-    // A gap means that compaction has just removed the record. Fail this attempt; the next one then
-    // handles the record as removed.
+    // If the stored batch is a gap (a placeholder for removed records), compaction has just removed
+    // the record. Fail this attempt. The retry will find the record missing and handle that case.
     let stored = stored.filter(|batch| !batch.is_gap()).ok_or_else(unread)?;
     if !stored.is_kafka() {
         return Ok(None);
@@ -189,8 +198,9 @@ fn copy(
     may_be_large: bool,
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
-    // Check the topic as well as the headers. Outside its dead-letter topic, a record with
-    // dead-letter headers was redriven or has inherited them, and is an ordinary job.
+    // A record counts as a dead letter only if it has dead-letter headers and is also in the
+    // dead-letter topic that they name. In any other topic it is an ordinary job, which has those
+    // headers because it was republished by a redrive or copied them from another record.
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
@@ -198,8 +208,9 @@ fn copy(
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
 
-    // With the added headers, the copy may exceed the record size limit, as long as it fits in a
-    // batch. It can fail to fit only if escapes or repeated header names have inflated the record.
+    // The dead-letter headers may push the copy over the record size limit. That is allowed as long
+    // as the copy fits in a batch. If it does not fit, copy the record without those headers. This
+    // happens only if escaped characters or repeated header names have inflated the record.
     let copy_with = |headers| {
         record
             .copy(form, headers)
@@ -237,9 +248,9 @@ fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Op
     ]
 }
 
-/// Returns the dead letter for a job whose record compaction has removed. The key is stored only in
-/// a header. If it were the record's key, a redrive would overwrite the newer value with an empty
-/// one.
+/// Builds the dead letter for a job whose record was removed by compaction. The dead letter has a
+/// null value and no key, and carries the original key in a header instead. If it had the original
+/// key, republishing it (a redrive) would overwrite that key's newer value with an empty one.
 fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> Option<Batch> {
     let history = history(dead_letter, topic).into_iter();
     let mut headers: Map<String, Value> = history
@@ -258,8 +269,9 @@ fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> O
     batch.build(0, Default::default(), 0).ok()
 }
 
-/// Reads a removed record's key from the record that replaced it, if that is known and the key is
-/// text.
+/// Returns the key of a record that compaction has removed, by reading the newer record with the
+/// same key. Returns `None` if the newer record is unknown or unreadable, or if the key is not
+/// UTF-8.
 async fn key_at(reading: &Reading<'_>, dead_letter: &DeadLetter) -> Option<String> {
     let cursor = Cursor::new(dead_letter.place, dead_letter.successor?);
     let page = reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?;

@@ -1,5 +1,5 @@
-//! Delayed records: runs one scheduler for each partition of the internal topic that this broker
-//! leads.
+//! Publishes delayed records when they are due. Delayed records wait in the internal topic
+//! `__later`. This task runs one scheduler for each partition of that topic that this broker leads.
 
 mod delivery;
 mod scheduler;

@@ -40,8 +40,9 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
     }
 }
 
-/// Interval at which the replicas' rows are saved. This is only for external readers of the file,
-/// because the broker can derive the same information from the batches.
+/// Interval at which the replicas' rows in the table `part` are brought up to date. Only external
+/// tools that read the database file need current rows. The broker itself can derive the same
+/// information from the stored batches.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
 /// Saves the replicas' rows, and reports which storage keys are in use and whether quarantined
@@ -91,9 +92,10 @@ pub(crate) async fn save_and_report(
     Ok(())
 }
 
-/// Interval at which the volume's state is sent to the control task even if it has not changed. The
-/// disk can fill up and recover between two checks without this task noticing. The election state
-/// store may have noticed, and must then learn that there is space again.
+/// Interval at which the volume's state is sent to the control task even if the state has not
+/// changed. The disk can fill up and recover between two checks without this task noticing. If a
+/// write of the election state failed during that time, the control task still considers the disk
+/// full, and only a repeated report corrects that.
 const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 
 /// Reports to the control state machine whether the volume accepts writes, so that leadership moves
@@ -149,8 +151,8 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
             continue;
         }
         told = Some(Instant::now());
-        // Report a backlogged head as unhealthy too, so that follower replicas stop adding to a
-        // head that cannot be flushed.
+        // Also report the storage as unhealthy if the head is full and cannot be flushed. Follower
+        // replicas on this broker then stop appending, so the head does not keep growing.
         broker
             .inner
             .replicas
@@ -158,7 +160,8 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
                 healthy: healthy && !is_backlogged,
             })
             .await;
-        // The control task exits only with the process.
+        // A failed send is ignored, because the control task stops only when the whole process is
+        // exiting.
         let _ = broker
             .inner
             .control

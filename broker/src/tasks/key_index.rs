@@ -12,10 +12,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
-/// How long one replica is indexed before the next one has its turn.
+/// Maximum time spent on indexing one replica before moving on to the next replica.
 const TURN: Duration = Duration::from_millis(250);
-/// Interval between saves. After a restart, up to this much time's worth of records is indexed
-/// again. Saving more often would write the same pages more often.
+/// Interval at which the key index is saved to disk. After a restart, the records that arrived
+/// since the last save must be indexed again. A shorter interval would write the same database
+/// pages more often.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
@@ -51,7 +52,8 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Gives each replica a turn, and returns whether the next round should start immediately.
+/// Updates the key index of each compacted replica, for at most `TURN` per replica. Returns whether
+/// work remains, in which case the next round should start immediately.
 async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreError> {
     let Some(image) = broker.image() else {
         return Ok(false);
@@ -80,8 +82,9 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
             }
             Err(error) => tracing::debug!(%partition, %error, "a log could not be indexed"),
         }
-        // Do not write the index on a full disk, whose reserve is for deletions and group state.
-        // Lookups keep working until the unsaved entries reach their memory limit.
+        // Do not write the index while the disk is full, because the remaining space is reserved
+        // for deletions and consumer group state. New index entries stay in memory, and lookups
+        // keep working until those entries reach their memory limit.
         if !store.storage_full() {
             let log_start = views.borrow().log_start;
             continues |= index.make_room().await?;

@@ -1,5 +1,5 @@
-//! Plans rebalances while this broker is the controller. Planning takes too long for the thread
-//! that sends heartbeats.
+//! Plans rebalances while this broker is the controller. Planning runs in its own task, because on
+//! the controller's thread it would delay heartbeats.
 
 use crate::service::Service;
 use anyhow::Context;
@@ -36,7 +36,8 @@ async fn plan_forever(service: &Service) -> anyhow::Result<()> {
         if !plan.moves.is_empty() {
             tracing::info!(moves = plan.moves.len(), "planned a rebalance");
         }
-        // If the plan is not adopted, the next check finds that one is still needed.
+        // The result is ignored. If the proposal fails, the next iteration sees that a plan is
+        // still needed and proposes a new one.
         broker
             .inner
             .control

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 /// How long to wait for the other brokers to start and elect a controller. After that the process
 /// exits, so that the failure is visible.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Once a majority has responded, how long to wait for other brokers to confirm an intact in-sync
-/// replica of each remaining partition.
+/// How long to wait, after a majority of the voters has responded, for confirmation that each of
+/// this broker's partitions has an intact in-sync replica on another broker.
 const COVERAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -31,16 +31,18 @@ pub(crate) struct Rejoin {
     pub(crate) peers: PeerClient,
     pub(crate) endpoints: Endpoints,
     pub(crate) configured: BTreeSet<BrokerId>,
-    /// The discovery service's URL, and this broker's registration. A broker that is not a voter
-    /// has no stored image with addresses.
+    /// The URL of the discovery service, and the endpoint that this broker registers there.
+    /// Discovery is needed to find the other brokers if this broker is not a voter, because only
+    /// voters store an image with the brokers' addresses.
     pub(crate) discovery: Option<(String, DiscoveryEndpoint)>,
 }
 
 impl Rejoin {
-    /// Quarantines the volume's files as soon as that is safe.
+    /// Moves the corrupt volume's files into a quarantine directory, as soon as the other brokers
+    /// confirm that they hold all of its records.
     ///
     /// # Errors
-    /// The reason why the files were left in place.
+    /// Fails with the reason why the files were left in place.
     pub(crate) async fn replace(self, volume: CorruptVolume) -> anyhow::Result<()> {
         let from = volume.hard.broker_id;
         let cluster = volume

@@ -170,8 +170,8 @@ fn escalate(
     failure: &mut Failure,
 ) -> anyhow::Result<()> {
     let Some(image) = broker.image() else {
-        // Restart the timeout. Without an image, the repair has not been able to contact any other
-        // replica yet.
+        // This broker has no cluster metadata yet, so the repair could not have contacted any other
+        // replica. Restart the timeout instead of reporting a failure.
         failure.since = Instant::now();
         return Ok(());
     };
@@ -183,9 +183,9 @@ fn escalate(
         tracing::error!(topic, %partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
     }
 
-    // If the corrupt batch is uncommitted and only this leader had it, no follower can replicate
-    // past it, and nothing more can be committed. Exit so that another replica becomes the leader,
-    // which truncates the batch.
+    // Suppose that this broker is the leader, and has the only copy of a corrupt batch that is not
+    // committed yet. No follower can replicate past that batch, so nothing more can be committed.
+    // Exit in that case, so that another replica becomes the leader and the batch is truncated.
     let is_uncommitted = broker
         .online_view(partition)
         .is_some_and(|view| view.role == Role::Leader && offset >= view.high_watermark);
@@ -212,8 +212,8 @@ pub(crate) async fn stored_at(
         .next()
 }
 
-/// Returns another broker's batches, starting with the one that holds `offset`. Returns none after
-/// any failure. Version 0.3.0 sends only one batch.
+/// Fetches stored batches from another broker, starting with the batch that holds `offset`. Returns
+/// an empty list on any failure. A broker of version 0.3.0 returns only one batch per request.
 async fn stored_from(
     peers: &PeerClient,
     peer_base: &str,

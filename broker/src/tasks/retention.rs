@@ -25,7 +25,8 @@ struct Limits {
 /// A log that this broker leads and that has a retention limit.
 struct Bounded {
     limits: Limits,
-    /// Cached, because looking it up every second would be most of the work for an idle log.
+    /// The receiver for the replica's current state. It is cached, because looking it up every
+    /// second would be most of the cost of checking an idle log.
     view: Option<watch::Receiver<ReplicaView>>,
     last_check: Option<LastCheck>,
 }
@@ -155,7 +156,8 @@ impl Bounded {
     }
 }
 
-/// Trims a log if it is due, and returns [`LastCheck::old_at_ms`].
+/// Trims the part of a log that exceeds its retention limits. Returns the time before which no
+/// further record expires, to be stored in [`LastCheck::old_at_ms`].
 async fn apply_retention(
     broker: &Broker,
     partition: TopicPartition,
@@ -164,9 +166,10 @@ async fn apply_retention(
     now_ms: Option<i64>,
 ) -> Option<i64> {
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
-    // The allowed delay is `1 / SLACK_FRACTION` of the age limit, split in two halves of
-    // `slack_ms`. One half lets a whole extent expire before it is deleted. The other half
-    // postpones the next check, so that several batches are trimmed together.
+    // Retention may delete a record late by up to `1 / SLACK_FRACTION` of the age limit. That
+    // tolerance is used in two places, so `slack_ms` is half of it. First, the store may wait until
+    // a whole extent has expired instead of splitting it. Second, the next check is postponed, so
+    // that several batches are trimmed together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
     let found = broker
         .inner

@@ -1,5 +1,5 @@
-//! Reads all stored data within a period, so that corruption is found while other replicas are
-//! still intact.
+//! The scrubber, which reads and verifies all stored data once per configured period. Its purpose
+//! is to find corruption early, while other replicas still have an intact copy to repair from.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Store, StoreError};
@@ -7,10 +7,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// Delay of the first scrub after startup, so that catching up has priority.
+/// Delay between startup and the first scrub, so that the scrub does not slow down replicas that
+/// are catching up with their leaders.
 const START_DELAY: Duration = Duration::from_secs(60);
-/// The catalog is small and determines what is deleted, so it is verified more often than the
-/// batches.
+/// Interval between verifications of the catalog. The catalog is verified more often than the
+/// batches, because it is small and because it determines which data is deleted.
 const CATALOG_PERIOD: Duration = Duration::from_secs(600);
 /// The minimum scrub rate. Without it, scrubbing a small volume would be stretched over the whole
 /// period, and the broker might restart before it finished.

@@ -27,8 +27,9 @@ enum Target {
     Group(GroupId),
 }
 
-/// Completes transactions until cancelled. They are completed independently, because one may be
-/// waiting for an offline partition.
+/// Completes the transactions received from `decided`, until cancelled. Each transaction is
+/// completed in its own task, so that a transaction that waits for an offline partition does not
+/// block other transactions.
 ///
 /// # Errors
 /// None: failures are retried.
@@ -66,7 +67,8 @@ async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
     }
 
     tokio::select! {
-        // The coordinator has changed, and the next one starts over.
+        // The reply channel is closed when the transaction's coordinator changes. Stop here,
+        // because the new coordinator writes all the markers again.
         () = reply.closed() => {}
         _ = writes.count() => {
             service.cluster_layer().inner.metrics.transaction_completed(ending.marker.commits);
@@ -76,8 +78,9 @@ async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
     }
 }
 
-/// Writes one marker. It retries without a limit, because a decision is final, and the
-/// participant's readers are blocked until it has the marker.
+/// Writes a transaction's commit or abort marker to one partition or group. It retries without a
+/// limit, because the decision to commit or abort is final, and readers of the target are blocked
+/// until the marker is written.
 async fn write_marker(service: &Service, ending: &Ending, target: Target) {
     let mut pause = PAUSE_MIN;
     let mut has_warned = false;
@@ -92,7 +95,8 @@ async fn write_marker(service: &Service, ending: &Ending, target: Target) {
             return;
         };
 
-        // The first few failures are normal during a leader change.
+        // Warn only once the retry pause has reached its maximum, because a few failed attempts are
+        // normal during a leader change.
         if pause == PAUSE_MAX && !has_warned {
             has_warned = true;
             tracing::warn!(transactional_id = ending.id.as_str(), %error, "a transaction's marker cannot be written yet");
@@ -119,8 +123,9 @@ async fn write_to_partition(
         .await
     {
         Ok(_) => Ok(()),
-        // Fencing counts as success. Only a later transaction can have a higher epoch, so this one
-        // has already ended in that partition.
+        // Treat `ProducerFenced` as success. The error means that the partition has seen a higher
+        // producer epoch. Only a later transaction can have that epoch, so the current transaction
+        // has already ended in the partition.
         Err(error) if error.code() == ProblemCode::ProducerFenced => Ok(()),
         Err(error) => Err(error),
     }

@@ -1,5 +1,6 @@
-//! Moving a table of the head into segments, sorted by partition. A flush never waits for a high
-//! watermark or a throttle, because a full head blocks all writes.
+//! Flushing: moving the batches in one of the head's two tables into segments, sorted by partition.
+//! A flush is never throttled and never waits for a high watermark to advance, because all writes
+//! are blocked while the head is full.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -13,11 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// A topic with at least `1 / BUSY_FRACTION` of a full head table gets its own segment.
+/// In a flush, a topic gets a segment of its own if its batches take up at least
+/// `1 / BUSY_FRACTION` of a head table's capacity.
 const BUSY_FRACTION: u64 = 8;
 
 impl Rewriter {
-    /// Flushes a table if one is due, and returns whether it did.
+    /// Flushes one of the head's two tables into segments if a flush is due, and returns whether it
+    /// did.
     pub(super) fn flush(&mut self) -> Result<bool, StoreError> {
         let Some(table) = self.freeze()? else {
             return Ok(false);
@@ -84,7 +87,8 @@ impl Rewriter {
         Ok(true)
     }
 
-    /// Returns the table to be flushed, after directing new batches to the other one.
+    /// If a flush is due, directs new batches to the other of the head's two tables, and returns
+    /// the index of the table to flush. Returns `None` if no flush is due.
     fn freeze(&mut self) -> Result<Option<usize>, StoreError> {
         let bytes_min = if self.must_flush {
             1
@@ -109,9 +113,12 @@ impl Rewriter {
     }
 }
 
-/// Removes a flushed table's rows from a log's head, and returns the parts of `extents` that hold
-/// those rows. Since the rows were copied into `extents`, they may have been trimmed, truncated or
-/// moved, but not replaced.
+/// Removes a log's rows in the flushed head table `table` from `draft`. `extents` are the copies
+/// that the flush made of those rows. Returns the parts of `extents` whose rows were still in the
+/// head.
+///
+/// Since the copies were made, some rows may have been trimmed, truncated or moved out of the head.
+/// No row can have been replaced.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
     let mut rows = draft
         .rows()

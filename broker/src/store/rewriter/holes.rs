@@ -1,9 +1,11 @@
-//! Reclaiming the disk space of deleted batches in a migrated file while it still holds live
-//! batches.
+//! Reclaims the disk space of deleted batches in a migrated file, which is the single records file
+//! of a release without segments.
 //!
-//! SQLite cannot shrink that file, and a nearly full volume has no space for a copy. Instead, the
-//! dead rows are deleted, and holes are punched in the file at the leaf pages of SQLite's freelist.
-//! SQLite never reads the content of those pages (<https://sqlite.org/fileformat2.html>).
+//! SQLite cannot shrink that file in place, and a nearly full volume has no space for a copy of the
+//! remaining batches. Instead, this module deletes the rows of deleted batches, which puts their
+//! pages on SQLite's freelist. It then punches holes in the file at the freelist's leaf pages. That
+//! is safe because SQLite never reads the content of those pages
+//! (<https://sqlite.org/fileformat2.html>).
 
 use crate::store::catalog;
 use crate::store::error::{StoreError, io_error, is_corruption, is_passing};
@@ -17,13 +19,15 @@ use std::os::unix::fs::FileExt;
 /// Maximum bytes of rows that one transaction deletes. Its journal may be just as large.
 const DELETED_BYTES_MAX: i64 = 8 << 20;
 
-/// A walk along the freelist. Freed pages are added at its front.
+/// The state of a traversal (walk) of SQLite's freelist that punches holes for the free pages.
+/// SQLite adds newly freed pages at the front of the list.
 #[derive(Default)]
 pub(super) struct Holes {
     /// The trunk page to visit next; 0 between walks.
     next: u32,
-    /// `first` is the first trunk page of this walk. `last` is the first trunk page of the previous
-    /// walk. This walk ends at `last`, because the rest of the freelist is already punched.
+    /// `first` is the freelist trunk page at which the current walk began, and `last` is the one at
+    /// which the previous walk began. The current walk ends at `last`, because the previous walk
+    /// already punched holes for the rest of the freelist.
     first: u32,
     last: u32,
     has_walked: bool,
@@ -41,11 +45,12 @@ impl Holes {
         if self.is_unsupported {
             return Ok(None);
         }
-        // Rows are deleted only between walks, so that the list does not change during one.
+        // Delete rows only while no traversal of SQLite's freelist is in progress, because deleting
+        // rows changes the freelist.
         if self.next == 0 && self.has_walked {
             let snapshot = sql.unchecked_transaction()?;
-            // Verify first. Otherwise the rows of an extent that is hidden by corruption would be
-            // deleted.
+            // Verify the catalog first. If corruption had removed an extent from the catalog, the
+            // extent's rows would appear unused and would be deleted below.
             catalog::verify_live_bytes(&snapshot, MIGRATED)?;
             let extents = catalog::extents_in(&snapshot, MIGRATED, usize::MAX)?;
             drop(snapshot);

@@ -1,6 +1,7 @@
-//! Reclaiming the space of deleted batches: their extents are removed, empty segments are deleted,
-//! and segments that are mostly dead are rewritten. Rewriting also re-encrypts batches and empties
-//! a migrated file.
+//! Reclaims the disk space of deleted batches. It removes their extents from the catalog, deletes
+//! empty segments, and rewrites segments that consist mostly of deleted ("dead") batches. Rewriting
+//! is also used to re-encrypt batches, and to move all batches out of a file that was migrated from
+//! a release without segments.
 
 use super::holes::Holes;
 use super::rewrite::Rewrite;
@@ -29,10 +30,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Reclaim {
-    /// The segment that is being rewritten, as it was last seen.
+    /// The most recently read catalog entry of the segment that is being rewritten.
     source: Option<Entry>,
-    /// For each segment that is at least half dead: its live bytes, and when that number last
-    /// changed.
+    /// For each segment of which at least half has been deleted: the number of bytes still in use,
+    /// and when that number last changed.
     shrinking: HashMap<i64, (u64, Instant)>,
     postponed: HashMap<i64, Instant>,
     holes: Holes,
@@ -43,9 +44,10 @@ impl Reclaim {
         self.source.is_none()
     }
 
-    /// Removes some dead extents and empty segments, and chooses a segment to rewrite. A mostly
-    /// dead segment qualifies once its live bytes have not changed for the duration `settled`.
-    /// Returns whether it changed anything.
+    /// Removes some extents of deleted batches, deletes some empty segments, and chooses a segment
+    /// to rewrite. A segment of which at least half has been deleted can be chosen once nothing
+    /// more was deleted from it for the duration `settled`. Returns whether any extent or segment
+    /// was removed.
     pub(super) fn delete(
         &mut self,
         rewriter: &mut Rewriter,
@@ -91,8 +93,9 @@ impl Reclaim {
         let is_due = |entry: &&Entry| {
             let dead = entry.bytes.saturating_sub(entry.live_bytes);
             let is_worthwhile = dead >= rewriter.shared.tuning.extent_bytes();
-            // Wait until the segment has stopped shrinking. Retention usually empties a segment
-            // within seconds of starting on it, which would make a rewrite wasted work.
+            // Rewrite a half-deleted segment only after its live bytes have stopped decreasing.
+            // Once retention begins to delete from a segment, it usually deletes the rest within
+            // seconds, so an earlier rewrite would be wasted work.
             let has_settled = is_worthwhile && dead >= entry.live_bytes && {
                 let known = before
                     .get(&entry.id)
@@ -133,8 +136,9 @@ impl Reclaim {
         if let Err(error) = &copied {
             rewriter.shared.corruption.note(error);
         }
-        // Choose a segment again after each step on a migrated file. Rewriting that file takes
-        // hours, and other segments must not wait for it.
+        // If the source is the file migrated from a release without segments, clear it after every
+        // step, so that the next source is chosen afresh. Rewriting that file takes hours, and
+        // other segments must not wait that long.
         if !matches!(copied, Ok(Progress::Some)) || source.id == MIGRATED {
             self.source = None;
         }
@@ -153,8 +157,9 @@ impl Reclaim {
         source: Entry,
     ) -> Result<Progress, StoreError> {
         let step_bytes = rewriter.shared.tuning.step_bytes();
-        // A migrated file may fill most of the volume. If there is no space for a copy, it must
-        // shrink while it is copied.
+        // The file migrated from a release without segments may fill most of the volume. If there
+        // is no space for a full copy, punch holes in the file to free the space of batches that
+        // were already copied or deleted.
         if source.id == MIGRATED
             && !rewriter.has_space(
                 source
@@ -217,7 +222,9 @@ enum Progress {
 }
 
 impl Rewriter {
-    /// Returns the rewrite of an extent's first live batches, encrypted with the current key.
+    /// Reads about `bytes_max` bytes of batches from the beginning of an extent, skipping batches
+    /// below the log start. Returns a `Rewrite` that moves those batches and encrypts them with the
+    /// current key.
     fn read(
         &self,
         partition: TopicPartition,
@@ -241,7 +248,8 @@ impl Rewriter {
             // timestamp would otherwise get a valid checksum.
             rewrite.rows.push(match row.open(partition, sealer) {
                 Ok(batch) if sealer.is_stale(row.seal) => Row::new(partition, &batch, sealer),
-                // A migrated file did not record producers' timestamps.
+                // Recompute the producer timestamp, because a file migrated from a release without
+                // segments does not store it.
                 Ok(batch) => Row {
                     producer_ts: batch.max_producer_timestamp_ms(),
                     ..row
@@ -315,8 +323,8 @@ impl Rewriter {
         })
     }
 
-    /// Removes some extents below their log start, and narrows the extents that contain a log
-    /// start. Returns whether there may be more.
+    /// Removes some of the extents that lie entirely below the start of their log. An extent that
+    /// contains the log start is shortened instead. Returns whether more such extents may remain.
     fn remove_trimmed(&mut self) -> Result<bool, StoreError> {
         let mut waiting = self
             .turns
@@ -369,8 +377,9 @@ impl Rewriter {
         applied.map(|()| has_more)
     }
 
-    /// Removes some of an extent's batches below the log start. Returns the narrowed extent and
-    /// whether all such batches were removed, or `None` if there are none.
+    /// Shortens an extent by dropping batches that lie below the log start, up to a size limit per
+    /// call. Returns the shortened extent, and whether all such batches were dropped. Returns
+    /// `None` if the extent has no such batches.
     fn narrow(
         &self,
         partition: TopicPartition,
@@ -396,7 +405,8 @@ impl Rewriter {
         Ok((start > extent.start).then_some((rest, bytes < bytes_max)))
     }
 
-    /// Closes a segment for appending. Returns whether it has extents.
+    /// Stops all appends to a segment. Returns whether the catalog still has extents in that
+    /// segment.
     pub(super) fn close(&mut self, id: i64) -> Result<bool, StoreError> {
         self.flushed.close(id);
         self.rewritten.close(id);

@@ -16,9 +16,10 @@ use tokio::sync::oneshot;
 /// Changes to one log, all or none of which are applied.
 pub(in crate::store) struct Replace {
     pub(in crate::store) partition: TopicPartition,
-    /// The high watermark, which is stored with the changes. A gap left by compaction cannot be
-    /// truncated in the middle, so after a restart the replica must know that the whole gap is
-    /// committed.
+    /// The high watermark, which is stored in the same transaction as the changes. Compaction
+    /// replaces removed batches with a single placeholder (a gap), and a log cannot be truncated in
+    /// the middle of a gap. After a restart, the stored high watermark shows that the whole gap is
+    /// committed, so the replica does not truncate there.
     pub(in crate::store) high_watermark: Offset,
     pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
     pub(in crate::store) clean: Option<Clean>,
@@ -69,8 +70,9 @@ impl Rewriter {
         })
     }
 
-    /// Fills in a rewrite of the range from the first change to the last. Returns `None` if the log
-    /// has different batches in that range.
+    /// Adds to `rewrite` the extents and batches from the first changed batch to the last, with
+    /// `changes` applied. Returns `None` if the log no longer contains one of the batches to be
+    /// changed.
     fn plan(&self, mut rewrite: Rewrite, changes: &Changes) -> Result<Option<Rewrite>, StoreError> {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));
@@ -123,7 +125,9 @@ fn can_replace_in_head(
     draft: &Draft<'_>,
     changes: &Changes,
 ) -> bool {
-    // New rows go into the active table, and must not come before rows of a frozen one.
+    // Batches in the head cannot be replaced while one of its two tables is frozen for a flush. The
+    // replacements would go into the active table, but a log's rows in the active table must not
+    // have lower offsets than its rows in the frozen table.
     changes.is_empty()
         || (!transaction.head.has_frozen()
             && changed(
@@ -150,8 +154,8 @@ fn replace_in_head(
         |stored| stored.row.header,
         |old, new| {
             replaced.push(old);
-            // The new row needs no producer changes, because saving the replica's row has already
-            // written them to the producer table.
+            // Store no changes to producer state with the replacement row. They were already
+            // written to the table `producer_batch` when the replica's row in `part` was saved.
             new.map(|row| {
                 Arc::new(
                     transaction

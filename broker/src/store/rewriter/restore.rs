@@ -15,7 +15,8 @@ pub(in crate::store) struct Restore {
     /// The offsets of `rows`.
     pub(in crate::store) offsets: Range<Offset>,
     pub(in crate::store) rows: Vec<Row>,
-    /// As in [`super::Replace`].
+    /// The high watermark to store together with the rows. The field of the same name in
+    /// [`super::Replace`] explains why it is stored.
     pub(in crate::store) high_watermark: Offset,
     /// Whether the rows may contain records that compaction had already removed from this replica.
     pub(in crate::store) resets_compaction: bool,
@@ -35,7 +36,8 @@ impl Rewriter {
         let Some(part) = self.shared.part(partition) else {
             return Ok(false);
         };
-        // The copy must not go into the corrupt file.
+        // Stop appends to the corrupt segment, so that the repaired batches are written to a
+        // different file.
         self.close(extent.segment)?;
 
         let sides = [extent.start..offsets.start, offsets.end..extent.end].into_iter();

@@ -1,5 +1,5 @@
-//! The only way in which batches in segments change: a range of a log is rewritten, and its extents
-//! are swapped.
+//! Rewrites, which are the only way to change batches in segments. A rewrite writes a new copy of a
+//! range of a log, and then replaces the range's extents in the catalog.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -17,8 +17,8 @@ pub(super) struct Rewrite {
     pub(super) part: i64,
     /// The consecutive extents to remove.
     pub(super) old: Vec<Extent>,
-    /// The replacement extents: the parts of `old` that stay in place and, after
-    /// [`Rewriter::write`], the copies.
+    /// The extents that replace `old`. Initially these are the parts of `old` that are not
+    /// rewritten. [`Rewriter::write`] adds the extents of the newly written batches.
     pub(super) new: Vec<Extent>,
     /// The batches to be written.
     pub(super) rows: Vec<Row>,
@@ -35,8 +35,10 @@ impl Rewrite {
         }
     }
 
-    /// Swaps the extents, unless a truncation has changed the old ones. Segment numbers and row ids
-    /// are never reused, so equal extents hold equal batches.
+    /// Replaces the extents `old` with `new` in the catalog. Returns false and changes nothing if a
+    /// truncation has changed the old extents in the meantime. Comparing the extents is enough to
+    /// detect that: segment numbers and row ids are never reused, so equal extents hold equal
+    /// batches.
     pub(super) fn install(
         &self,
         sql: &Connection,
@@ -53,8 +55,9 @@ impl Rewrite {
 }
 
 impl Rewriter {
-    /// Writes and syncs the batches of some rewrites. Returns the segment usage, which the catalog
-    /// must record whether or not the rewrites are installed.
+    /// Writes the batches of `rewrites` to segments and syncs them. Returns how much space the
+    /// batches use in each segment. The caller must record that usage in the catalog, even if it
+    /// does not install the rewrites.
     pub(super) fn write(&mut self, rewrites: &mut [Rewrite]) -> Result<Vec<Usage>, StoreError> {
         let mut topics = BTreeMap::new();
         for rewrite in rewrites.iter().filter(|rewrite| !rewrite.rows.is_empty()) {

@@ -17,10 +17,11 @@ pub(in crate::store) struct Rewriter {
     pub(in crate::store) space: Arc<Space>,
     /// A connection for reading the catalog.
     pub(in crate::store) sql: Connection,
-    /// Segments for the head's batches.
+    /// Appends the batches that are flushed from the head to segments.
     pub(in crate::store) flushed: Appender,
-    /// Segments for rewritten batches. These have outlived the batches stored beside them, and are
-    /// kept apart because they will probably outlive new batches too.
+    /// Appends rewritten batches to segments of their own. A batch is rewritten because it outlived
+    /// the other batches of its segment. It will probably also outlive newly flushed batches, so
+    /// the two kinds are not mixed.
     pub(in crate::store) rewritten: Appender,
     /// Whether the head is to be flushed although it is not full.
     pub(in crate::store) must_flush: bool,

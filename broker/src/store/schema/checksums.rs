@@ -5,8 +5,8 @@ use crate::store::digest::{self, Tables};
 use crate::store::head::Head;
 use rusqlite::Connection;
 
-/// The columns that schema 8 adds. Adding a column rewrites no row, so the head needs no space for
-/// it.
+/// The columns that schema 8 adds, as pairs of table and column name. SQLite adds a column without
+/// rewriting existing rows, so the upgrade needs no disk space for a copy of the head.
 pub(in crate::store) const ADDED_COLUMNS: [(&str, &str); 8] = [
     ("part", "verified_epoch"),
     ("part", "verified_end"),
@@ -18,8 +18,9 @@ pub(in crate::store) const ADDED_COLUMNS: [(&str, &str); 8] = [
     ("volume", "next_head_id"),
 ];
 
-/// The tables that the digest of `pubsub.sqlite` covers, in addition to the head. The table
-/// `volume` is compared with `meta.sqlite` instead, and `topic_name` is informational only.
+/// The tables and columns that the digest (whole-file checksum) of `pubsub.sqlite` covers, in
+/// addition to the head. Two tables are left out: `volume` is verified by comparing it with
+/// `meta.sqlite`, and `topic_name` is informational only.
 pub(in crate::store) const RECORDS_TABLES: &Tables = &[
     ("epoch", "part, leader_epoch, start_offset"),
     (
@@ -52,8 +53,9 @@ pub(in crate::store) const RECORDS_TABLES: &Tables = &[
 /// The subset of `RECORDS_TABLES` that a running broker reads for one replica at a time.
 pub(in crate::store) const REPLICA_TABLES: &Tables = RECORDS_TABLES.split_at(3).0;
 
-/// The tables that the digest of `meta.sqlite` covers. The image's texts have their own hashes, and
-/// events are informational only.
+/// The tables and columns that the digest (whole-file checksum) of `meta.sqlite` covers. The
+/// columns with the serialized image are left out, because each has its own SHA-256 hash. Events
+/// are left out because they are informational only.
 pub(in crate::store) const META_TABLES: &Tables = &[
     (
         "volume",
@@ -76,7 +78,8 @@ pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
         }
     }
 
-    // Skip a new file. It gets its digest when the volume's identity is written.
+    // A newly created file has no row in `volume` yet. Its digest is not computed here, but later,
+    // when that row is written.
     if sql.query_row("SELECT EXISTS(SELECT 1 FROM volume)", [], |row| row.get(0))? {
         reset_digest(sql)?;
     }
@@ -113,8 +116,8 @@ pub(in crate::store) fn drop_columns(sql: &Connection, columns: &Tables) -> rusq
     columns.iter().try_for_each(remove)
 }
 
-/// Lets a connection read a file of schema 7 without changing it, through temporary views that have
-/// the added columns.
+/// Makes a file of schema 7 appear as schema 8 to this connection, without changing the file. It
+/// creates temporary views that shadow the tables and supply the columns that schema 8 adds.
 pub(super) fn emulate(sql: &Connection) -> rusqlite::Result<()> {
     digest::define_functions(sql)?;
     for added in ADDED_COLUMNS.chunk_by(|one, other| one.0 == other.0) {

@@ -21,8 +21,9 @@ fn uuid(column: &str) -> String {
 /// Returns an SQL expression for the little-endian integer of `bytes` bytes that starts at byte
 /// `at` of the hexadecimal text `hex`.
 ///
-/// SQL has no function for this. `instr` finds a digit in `1…F`, and returns 0 for the digit 0,
-/// which is its value.
+/// SQL has no function that parses hexadecimal digits. The expression therefore uses `instr` to get
+/// each digit's position in `123456789ABCDEF`, which equals the digit's value. For the digit 0,
+/// `instr` finds no match and returns 0, which is also correct.
 fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
     let digit = |position: u32| format!("instr('123456789ABCDEF', substr({hex}, {position}, 1))");
     let byte = |index: u32| {
@@ -49,8 +50,9 @@ pub(super) fn records() -> String {
     let batches = both(
         "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",
     );
-    // A replica's row in `part` does not include the size of its batches in the head, and its log
-    // end may not include them either. The view therefore adds them.
+    // A replica's row in `part` does not include the size of its batches in the head, and the row's
+    // log end may lag behind those batches. `v_partitions` therefore corrects both values from the
+    // head tables.
     format!(
         "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions; DROP VIEW IF EXISTS v_batches;
 DROP VIEW IF EXISTS v_records; DROP VIEW IF EXISTS stored;

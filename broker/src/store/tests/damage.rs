@@ -1,8 +1,10 @@
-//! Checks that corruption of any file of a volume, running or stopped, is either detected or
-//! harmless.
+//! Checks that corruption of any file of a volume is either detected or harmless, whether it occurs
+//! while the store is open or closed.
 //!
-//! The first seeds flip a bit in each column of each table, and the others corrupt pages and files.
-//! By default every 23rd of 700 seeds runs. `PUBSUB_TEST_DAMAGE_SEEDS=0..700` runs a whole range.
+//! Each test case is selected by a seed. Each of the lowest seeds flips a bit in one column of one
+//! table, until all columns are covered. Higher seeds corrupt whole pages and files. By default,
+//! every 23rd of 700 seeds runs. Set `PUBSUB_TEST_DAMAGE_SEEDS=0..700` to run every seed in a
+//! range.
 
 mod fixture;
 mod inflict;
@@ -19,8 +21,8 @@ use rand::{RngExt, SeedableRng};
 enum Outcome {
     /// The damage had no effect, or the volume repaired it from its own redundant copies.
     Harmless,
-    /// The volume is in the state of an earlier commit. Comparing the log with other replicas
-    /// detects that.
+    /// The damage reverted the volume to the state of an earlier commit. The store alone cannot
+    /// detect that, but a broker detects it by comparing its logs with other replicas.
     Outdated,
     Repaired,
     /// The store stopped or did not start, and reported the corruption.
@@ -100,7 +102,8 @@ fn all_columns(fixture: &Fixture) -> Vec<Column> {
         .flat_map(|name| inflict::columns(dir.path(), &format!("{name}.sqlite")))
         .collect();
 
-    // The table `dropped` has rows only for a moment, so it has a test of its own.
+    // Check that the columns to be corrupted cover every table except `dropped`. That table holds
+    // rows only briefly, so a separate test covers it.
     let mut tables = schema::checksums::RECORDS_TABLES
         .iter()
         .filter(|(table, _)| *table != "dropped");
@@ -193,7 +196,9 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
         .chain(&after)
         .filter(|(_, answer)| answer.is_some())
     {
-        // Until an outdated catalog is detected, retention may delete too little.
+        // The `Kept` queries compute how much retention would delete. If the catalog has reverted
+        // to an older state, they may return too little until the store detects the corruption.
+        // Accept that, provided that the store did stop with an error.
         if question.starts_with("Kept") && closed.is_err() && *answer < expected.answers[question] {
             continue;
         }

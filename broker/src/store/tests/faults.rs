@@ -1,12 +1,13 @@
 //! Checks that no acknowledged write is lost by a power failure, a full disk or a failed sync at
 //! any step of a commit, a rewrite or a migration.
 //!
-//! A child process runs a workload under `faults/trace.c`, which records its file operations and
-//! injects the errors. The trace yields images of the disk at any moment, with or without the
-//! unsynced changes, and the store must recover from each.
+//! A child process runs a workload with the library `faults/trace.c` preloaded. The library records
+//! the process's file operations in a trace, and injects the errors. From the trace, the tests
+//! reconstruct the disk's contents at any moment, with or without the unsynced changes. The store
+//! must recover from each such state.
 //!
-//! By default the tests sample the cases at a fixed stride. With `PUBSUB_TEST_EVERY_FAULT=1` they
-//! run all cases, which takes minutes.
+//! By default the tests run only every nth case. With `PUBSUB_TEST_EVERY_FAULT=1` they run all
+//! cases, which takes minutes.
 #![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 
 mod disk;
@@ -179,8 +180,10 @@ impl Rig {
         }
     }
 
-    /// Checks the recovery from power failures at the end of a trace, and soon after the injected
-    /// fault at index `fault`. Unless the test is exhaustive, `turn` selects two of these cases.
+    /// Checks that the store recovers from a power failure at the end of `trace`, and from power
+    /// failures shortly after the injected fault at event index `fault`. Unless
+    /// `PUBSUB_TEST_EVERY_FAULT` is set, only two of these cases are checked, and `turn` determines
+    /// which two.
     async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
         let soon = crash_points(trace)
             .into_iter()
@@ -222,7 +225,8 @@ fn is_note(event: &Event, start: &str) -> bool {
     matches!(event, Event::Note(text) if text.starts_with(start))
 }
 
-/// Returns the last events before `count`, without the writes.
+/// Formats the last 40 events before index `count` for a failure message. Writes and allocations
+/// are left out.
 fn story(trace: &Trace, count: usize) -> String {
     let is_notable = |line: &&str| !line.starts_with("write") && *line != "allocate";
     let lines: Vec<_> = trace.lines[..count]
@@ -233,16 +237,20 @@ fn story(trace: &Trace, count: usize) -> String {
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
-/// Returns the points just before each sync, and the end of the trace. Testing only these points is
-/// sufficient. Any disk state that a power failure can leave at another point is also possible at
-/// the next returned point, and at least as many writes are acknowledged by then.
+/// Returns the positions in the trace at which to simulate a power failure: just before each sync,
+/// and at the end.
+///
+/// Other positions need no test. Any disk state that a power failure can leave between two syncs is
+/// also possible just before the second sync. The check is also strictest there, because the most
+/// writes have been acknowledged.
 fn crash_points(trace: &Trace) -> Vec<usize> {
     let is_point =
         |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
     (0..=trace.events.len()).filter(is_point).collect()
 }
 
-/// Returns four cases for each crash point.
+/// Returns four test cases for each crash point. They differ in which unsynced changes survive the
+/// crash: none, all, or one of two random subsets.
 fn cases(points: impl IntoIterator<Item = usize>) -> Vec<(usize, Survivors)> {
     let seeded = |count: usize, index: u64| Survivors::Seeded(count as u64 * 2 + index);
     let survivors = |count| {
@@ -278,7 +286,8 @@ async fn power_failures(workload: Workload) {
         has_line("hole", "00000000.sqlite"),
         workload == Workload::Punching
     );
-    // With four cases for each sync, this stride still visits every sync.
+    // By default, run only every third case. Each sync has four consecutive cases, so at least one
+    // case still runs for every sync.
     let mut cases: Vec<_> = cases(crash_points(&trace))
         .into_iter()
         .step_by(stride(3))
@@ -372,9 +381,10 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
     );
     let acknowledged = notes(before, "acknowledged");
     for index in acknowledged..acknowledged + notes(after, "acknowledged") {
-        // A sync fails on either the writer or the rewriter thread, and the other of the two may
-        // still finish its step. The writer may also acknowledge further writes until it learns of
-        // a failure in the rewriter's own files, because no write depends on those files.
+        // When a sync fails on the writer thread or the rewriter thread, the other thread may still
+        // finish and acknowledge its current step. In addition, if the rewriter fails to sync a
+        // segment, the writer may keep acknowledging writes until it learns of the failure. That is
+        // safe, because no new write depends on the rewriter's segments.
         let is_write = matches!(plan.steps[index], Step::Write(_));
         let is_in_flight = index < notes(before, "begun");
         let is_concurrent = match caller.as_str() {
@@ -392,7 +402,8 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_full_disk_is_waited_for_and_loses_nothing() {
-    // Each case also waits for space, so more threads than processors help.
+    // Use more threads than there are processors, because each test case spends part of its time
+    // idle, waiting for disk space.
     const THREADS: usize = 8;
     for workload in Workload::ALL {
         let rig = Rig::new(workload).await;
@@ -429,8 +440,9 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
     let Some(fault) = trace.events.iter().position(is_fault) else {
         return;
     };
-    // Two failures are expected on a full disk: that of startup, and that of a drain. A drain
-    // exists only in tests, and does not postpone its work as the rewriter normally does.
+    // A full disk may cause only two kinds of failure: the store fails to open, or a `Drain` step
+    // fails. `Drain` exists only in tests. Unlike the rewriter's normal background work, it fails
+    // on a full disk instead of retrying later.
     let begun = trace
         .events
         .iter()

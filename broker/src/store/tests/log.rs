@@ -4,8 +4,8 @@
 use super::*;
 use std::sync::atomic::AtomicBool;
 
-/// Returns writes of 1 MiB in total, spread over enough partitions of a topic that they go to the
-/// head.
+/// Returns writes of 1 MiB in total for the topic of `of`. They are spread over 64 partitions, so
+/// that each write is small enough to be stored in the head instead of directly in a segment.
 fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
     (0..64)
         .map(|partition| {
@@ -18,8 +18,8 @@ fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
         .collect()
 }
 
-/// Reads the file with overlapping snapshots, so that one is always open but none lasts longer than
-/// a few milliseconds.
+/// Reads the file until `stop` is set, alternating between two connections whose read transactions
+/// overlap. At least one transaction is always open, but none lasts longer than a few milliseconds.
 fn read_in_turns(file: &Path, stop: &AtomicBool) {
     let readers = [
         Connection::open(file).unwrap(),
@@ -58,8 +58,8 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     }
     stop.store(true, Ordering::Relaxed);
     reading.join().unwrap();
-    // Expect a log of about 16 MiB. It grows by another 16 MiB each time a busy machine delays a
-    // reader, so the limit is generous.
+    // The write-ahead log normally stays at about 16 MiB. It grows by another 16 MiB each time a
+    // busy machine delays one of the readers, so the asserted limit is much higher.
     assert!(
         longest < 64 << 20,
         "{longest} bytes of log for 96 MiB of records"
@@ -102,7 +102,8 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
     }
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
-    // SQLite detects that a large part of the file is missing at a checkpoint, but not at a commit.
+    // Cut off most of the database file to make the next checkpoint fail. SQLite notices the
+    // missing part during a checkpoint, but not during a commit.
     let file = std::fs::OpenOptions::new()
         .write(true)
         .open(dir.path().join("pubsub.sqlite"))

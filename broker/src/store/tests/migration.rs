@@ -3,7 +3,8 @@
 use super::*;
 use std::os::unix::fs::MetadataExt;
 
-/// Creates a volume of schema 6 whose replica rows lag behind their batches, as after a crash.
+/// Creates a volume with schema 6, the last schema without segments. As after a crash, the
+/// replicas' rows in the table `part` do not yet reflect their newest batches.
 pub(super) async fn old_volume(dir: &Path, logs: &[(TopicPartition, Vec<Batch>)]) {
     close(open(config(dir)).unwrap()).await;
     let path = dir.join("pubsub.sqlite");

@@ -34,7 +34,8 @@ enum Step {
     Large(usize),
     /// Finish background work, with or without flushing the head.
     Drain(bool),
-    /// Replace some batches by a gap: the index of the first, and how many.
+    /// Simulate compaction by replacing batches with a placeholder for removed records (a gap). The
+    /// fields are the index of the first batch and the number of batches.
     Compact(usize, usize),
     /// Simulate a crash: continue with a copy of the files, taken without closing the store.
     Crash,
@@ -81,8 +82,8 @@ impl Model {
                     .get(kept)
                     .map_or(self.log_end, Batch::base_offset)
                     .max(self.log_start);
-                // The batch that holds the log start is kept unless the cut is at its very
-                // beginning.
+                // Truncate only at batch boundaries. If `end` is the log start and lies inside a
+                // batch, that batch is kept whole, and `end` moves to the end of the batch.
                 self.batches.retain(|batch| batch.base_offset() < end);
                 let end = self
                     .batches
@@ -146,7 +147,8 @@ impl Model {
         write.batches.push(batch);
     }
 
-    /// Returns the changes that turn some batches into a gap, or into several.
+    /// Returns compaction changes that remove up to `count` batches, starting at index `first`. The
+    /// removed batches are replaced with one or more placeholders (gaps).
     fn compact(&self, first: usize, count: usize) -> Vec<Change> {
         let first = first % self.batches.len().max(1);
         let mut changes = Vec::<Change>::new();

@@ -93,7 +93,8 @@ async fn a_file_that_is_older_than_the_other_one_is_refused() {
     for name in ["pubsub.sqlite", "meta.sqlite"] {
         let dir = TempDir::new().unwrap();
         let file = dir.path().join(name);
-        // The file is complete only once its write-ahead log is checkpointed.
+        // Checkpoint before reading the database file, because the newest changes may be only in
+        // its write-ahead log.
         let content = || {
             Connection::open(&file)
                 .unwrap()

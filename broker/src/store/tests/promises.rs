@@ -189,7 +189,8 @@ async fn topics_have_rows_of_their_own_and_only_those_that_differ_are_written() 
     };
     opened.meta.persist(&hard).unwrap();
     let file = Connection::open(dir.path().join("meta.sqlite")).unwrap();
-    // Mark the row. It keeps this value unless it is rewritten.
+    // Overwrite the hash in the first topic's row with a marker value. If the marker is still there
+    // after the next `persist`, that call did not rewrite the row.
     file.execute(
         "UPDATE topic SET sha256 = x'00' WHERE id = ?1",
         [Uuid::from_u128(1).as_bytes()],
@@ -448,7 +449,8 @@ async fn a_copy_from_before_a_downgrade_never_wins() {
     let stale = std::fs::read(&paths.meta_copy).unwrap();
     downgrade(dir.path(), Release::V0_3, false).unwrap();
 
-    // Simulate the writes of a 0.3.0 broker that starts and makes one promise.
+    // Simulate the writes of a 0.3.0 broker that starts once and then promises a new epoch in a
+    // controller election.
     Connection::open(&paths.records)
         .unwrap()
         .execute_batch("UPDATE volume SET boot = 2")

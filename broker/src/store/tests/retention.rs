@@ -1,4 +1,4 @@
-//! Tests which part of a log retention finds to exceed the size or age limit.
+//! Tests that retention correctly finds the part of a log that exceeds the size or age limit.
 
 use super::*;
 
@@ -31,7 +31,8 @@ async fn the_oldest_batches_go_until_the_rest_fits_and_the_newest_stays() {
     let opened = open(config(dir.path())).unwrap();
     let batches: Vec<Batch> = (0..5).map(|at| stamped(at * 2, 2, 100)).collect();
     let size = u64::try_from(batches[0].bytes().len()).unwrap();
-    // Append the batches one by one, so that the partition's row lags behind the newest batch.
+    // Append the batches in separate writes, so that the replica's row in the table `part` does not
+    // reflect the newest batch. Retention must still count that batch.
     for one in batches {
         write(&opened.store, vec![append(A, 0, vec![one])])
             .await

@@ -84,7 +84,8 @@ async fn sealed_batches_open_only_with_their_key() {
         .into()
     );
     close(opened).await;
-    // The volume opens without the older key, although no record was deleted.
+    // The volume now opens without `KEY_1`, and all records are still readable, because they were
+    // re-encrypted with `KEY_2`.
     let opened = open(with_key(dir.path(), KEY_2)).unwrap();
     assert_eq!(
         opened.store.read(A, 0, 9, usize::MAX).await.unwrap().len(),

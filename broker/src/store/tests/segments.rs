@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Fills the partitions in turn with batches of about 200 bytes, which go through the head.
+/// Appends batches of about 200 bytes at `offsets` to each of the partitions. The writes are small,
+/// so the batches are stored in the head first.
 async fn fill(store: &Store, partitions: &[TopicPartition], offsets: std::ops::Range<Offset>) {
     for bases in offsets.collect::<Vec<_>>().chunks(2) {
         let batches = || bases.iter().map(|base| large(*base, 100)).collect();

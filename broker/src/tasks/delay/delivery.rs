@@ -1,5 +1,7 @@
-//! One delivery of delayed records: publishes the batches that an intent specifies, and then marks
-//! their records as done in the internal topic.
+//! One delivery of delayed records that are due. The scheduler has already committed an intent,
+//! which is a record in the internal topic `__later` that lists the records to deliver. The
+//! delivery publishes those records to their target topic, and then marks them as done in
+//! `__later`.
 
 use crate::cluster::delayed::Led;
 use crate::service::Service;
@@ -14,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout of one attempt to publish.
 const PUBLISH: Duration = Duration::from_secs(10);
-/// Pause between attempts to log records as done.
+/// Pause between attempts to mark delivered records as done in the internal topic of delayed
+/// records.
 const DONE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Due records that are to be published.
@@ -22,7 +25,8 @@ pub(super) struct Delivery {
     pub(super) service: Service,
     /// The partition of the internal topic that holds the records, and its leader epoch.
     pub(super) led: Led,
-    /// Cancelled when the leader's term ends. Nothing is published after that.
+    /// Cancelled when the scheduler that started this delivery stops, for example because this
+    /// broker no longer leads the partition. The delivery does not start publishing after that.
     pub(super) term: CancellationToken,
     pub(super) claim: Claim,
 }
@@ -38,7 +42,8 @@ impl Delivery {
         }
     }
 
-    /// Returns where the records are stored; `None` if they were dropped.
+    /// Publishes the delayed records to their target topic, and returns where they were stored.
+    /// Returns `None` if they were dropped because the topic has been deleted.
     async fn publish(&self) -> Result<Option<Stored>, Outcome> {
         let Self {
             service,
@@ -60,8 +65,9 @@ impl Delivery {
             .sum();
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
-            // The topic is either deleted, or too new for this broker's image. In the latter case,
-            // fail so that the delivery is retried.
+            // This broker's image does not have the target topic. Either the topic was deleted, or
+            // it was created after this image. If all the records were accepted under a newer
+            // image, the topic may be new, so fail and let the delivery be retried.
             if waiting
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)
@@ -72,8 +78,9 @@ impl Delivery {
             tracing::info!(topic = %claim.to.topic, records, "delayed records were dropped: their topic is deleted");
             return Ok(None);
         };
-        // A leader that was deposed long ago must not publish, because the target partition may
-        // have forgotten the producer by now.
+        // Publish only while this broker still leads the internal topic's partition. A new leader
+        // may already have delivered these records. The target partition detects such duplicates by
+        // their producer id, but it may have forgotten that id if the leader changed long ago.
         if term.is_cancelled() || !broker.leads(led.0, led.1).await {
             return Err(Outcome::Failed);
         }
@@ -101,7 +108,8 @@ impl Delivery {
     }
 
     /// Marks the records as done in the internal topic, and keeps retrying while this broker leads
-    /// the partition. After a leader change, the new leader finishes the delivery from its intent.
+    /// the partition. If the leader changes first, the new leader finds the delivery's intent
+    /// record in the log and finishes the delivery.
     async fn log_done(&self, stored: Option<Stored>) {
         let Self {
             service,

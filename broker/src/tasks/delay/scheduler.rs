@@ -1,4 +1,5 @@
-//! Runs the state machine for one partition of the internal topic while this broker leads it.
+//! The scheduler of delayed records. It runs the `Delays` state machine for one partition of the
+//! internal topic `__later`, for as long as this broker leads that partition.
 
 use super::delivery::Delivery;
 use crate::cluster::broker::Broker;
@@ -27,17 +28,17 @@ const AGAIN: Duration = Duration::from_millis(100);
 const APPEND: Duration = Duration::from_secs(6);
 
 /// Publishes a partition's delayed records when they are due, for as long as this broker leads the
-/// partition in this term.
+/// partition in `leader_epoch`.
 ///
 /// # Cancel safety
-/// Deliveries in flight continue.
+/// If this future is dropped, deliveries that are already in flight continue.
 pub(super) async fn schedule(
     service: Service,
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
 ) {
-    // Tracks deliveries in flight. They must finish before a new state machine is loaded, because
-    // it would not know about them.
+    // Tracks the deliveries in flight. They must finish before the scheduler is reloaded from the
+    // log, because the new scheduler would not know that they are still running.
     let under_way = TaskTracker::new();
     under_way.close();
     loop {
@@ -51,8 +52,9 @@ pub(super) async fn schedule(
     }
 }
 
-/// The scheduler of one partition. It stops when a method returns `None`, which means that the term
-/// is over or the log must be replayed.
+/// Schedules the delayed records of one partition of the internal topic. A method returns `None` to
+/// stop the scheduler. That happens when this broker's leadership has ended, or when the state must
+/// be rebuilt by replaying the log.
 struct Scheduler {
     service: Service,
     led: Led,
@@ -71,9 +73,10 @@ struct Scheduler {
 }
 
 impl Scheduler {
-    /// Loads a scheduler by replaying a partition. Like a group coordinator, it first appends a
-    /// barrier record. Once the barrier is committed, so is everything that earlier leaders wrote,
-    /// including their intents.
+    /// Builds a scheduler by replaying the partition's log. Before the replay, it appends a barrier
+    /// record and waits for that record to be committed. This guarantees that all records from
+    /// earlier leaders are committed too, so the replay sees every delivery that those leaders had
+    /// started.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
         let mut view = service.cluster_layer().view(partition)?;
@@ -120,8 +123,9 @@ impl Scheduler {
                 .read(self.led.0, self.learned, end, READ_BYTES)
                 .await
                 .ok()?;
-            // Read the clocks in this order, so that a pause between the two makes records late
-            // rather than early.
+            // Read the wall clock before the monotonic clock. If the thread is suspended between
+            // the two reads, the computed due times are then slightly too late, and never too
+            // early.
             let wall_ms = crate::clock::trusted_ms();
             let now = self.now();
             for record in batches.iter().flat_map(Batch::records) {
@@ -141,8 +145,8 @@ impl Scheduler {
             if !leads(&view, self.led.1) {
                 return None;
             }
-            // Handle all finished deliveries first, so that the next intents for their target
-            // partitions can be written in one commit.
+            // Process all finished deliveries before the next step. The step can then start the
+            // next deliveries to all of their target partitions with a single commit.
             while let Ok((to, outcome)) = self.ended.try_recv() {
                 self.delays.finish(self.now(), to, outcome);
             }
@@ -195,10 +199,12 @@ impl Scheduler {
         }
     }
 
-    /// Responds to queries. The cancellations among them share one commit. Replies to callers that
-    /// have timed out are dropped.
+    /// Responds to requests about the delayed records, such as counting, listing or cancelling
+    /// them. All cancellations in `questions` are written in one commit. If a caller has already
+    /// timed out, its reply is dropped.
     async fn respond(&mut self, questions: Vec<Question>) -> Option<()> {
-        // Catch up first, so that the response reflects everything acknowledged before the query.
+        // Apply all committed records first, so that the responses reflect every change that was
+        // acknowledged before the requests arrived.
         let committed = self.view.borrow().high_watermark;
         self.learn(committed, false).await?;
         let pending = self.delays.pending();
@@ -259,7 +265,8 @@ impl Scheduler {
         let to_self = self.to_self.clone();
         self.under_way.spawn(async move {
             let outcome = delivery.run().await;
-            // If the scheduler has stopped, the next one reads the outcome from the log.
+            // A failed send is ignored. It means that this scheduler has stopped, and the next
+            // scheduler learns the delivery's outcome by replaying the log.
             let _ = to_self.send((delivery.claim.to, outcome)).await;
         });
     }
@@ -279,8 +286,9 @@ impl Scheduler {
         Some(())
     }
 
-    /// Appends a batch and applies it to the state machine. The inner error means that nothing was
-    /// written.
+    /// Appends a batch and applies it to the state machine. Returns `Some(Err(_))` if the append
+    /// was rejected and nothing was written. Returns `None` if the scheduler must be reloaded, for
+    /// example because the outcome of the append is unknown.
     async fn commit(&mut self, batch: Batch) -> Option<Result<(), AppendError>> {
         match append(self.service.cluster_layer(), self.led, batch).await {
             Ok(end) => self.learn(end, false).await.map(Ok),
@@ -294,8 +302,8 @@ fn leads(view: &ReplicaView, leader_epoch: LeaderEpoch) -> bool {
     view.role == Role::Leader && view.leader_epoch == leader_epoch
 }
 
-/// Appends to the internal topic, unless another term has begun. Returns the offset after the
-/// batch.
+/// Appends a batch to the internal topic of delayed records, provided that the partition's leader
+/// epoch is still `leader_epoch`. Returns the offset after the batch.
 async fn append(
     broker: &Broker,
     (partition, leader_epoch): Led,

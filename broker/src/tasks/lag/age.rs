@@ -19,8 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Seconds since each record was published, by partition and offset.
 pub(crate) type Ages = BTreeMap<(TopicPartition, Offset), u64>;
 
-/// Returns the ages of these records, or of the next retained ones. Records that can't be read in
-/// time are omitted.
+/// Returns the age of the record at each given partition and offset. If that record has been
+/// deleted, the age of the next remaining record is used. Records that cannot be read within
+/// `TIMEOUT` are omitted.
 pub(crate) async fn ages(service: &Service, records: BTreeSet<(TopicPartition, Offset)>) -> Ages {
     let read = |(place, offset)| async move {
         Some(((place, offset), age(service, place, offset).await?))

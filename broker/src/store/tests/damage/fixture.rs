@@ -1,4 +1,5 @@
-//! A volume with rows in every table, and every query that a broker can run on it.
+//! The fixture for the corruption tests: a volume that has rows in every table, and the set of all
+//! queries that a broker can run on that volume.
 
 use super::super::promises::{image, voter, with_topics};
 use super::super::transactions::marker;
@@ -29,10 +30,11 @@ pub(super) struct Fixture {
     /// Three copies of the volume: after a clean shutdown, after a crash, and after a crash that
     /// followed a checkpoint.
     pub(super) volumes: [TempDir; 3],
-    /// A copy of the volume, taken earlier during the last time that it was open.
+    /// An earlier copy of the volume. It was taken while the store was open for the last time,
+    /// before the final writes.
     pub(super) older: TempDir,
-    /// The expected contents at successive points during the last time that the volume was open,
-    /// oldest first.
+    /// The expected contents of the volume at successive points in time, oldest first. All points
+    /// are after the store was last opened.
     pub(super) history: Vec<Expected>,
     pub(super) hard: Hard,
 }

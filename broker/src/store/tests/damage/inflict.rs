@@ -1,5 +1,5 @@
-//! Seeded corruption of the files of a volume. The corruption sweep on real clusters also uses this
-//! file.
+//! Corrupts the files of a volume in random ways that are reproducible from a seed. The test that
+//! corrupts the volumes of real clusters also includes this source file.
 
 use rand::RngExt;
 use rand::rngs::StdRng;

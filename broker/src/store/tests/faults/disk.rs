@@ -20,7 +20,8 @@ pub(super) type Image = BTreeMap<String, Option<Vec<u8>>>;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Survivors {
     None,
-    /// As after `kill -9`.
+    /// All unsynced changes survive, as when the process is killed with `kill -9` but the machine
+    /// keeps running.
     All,
     Seeded(u64),
 }
@@ -33,7 +34,8 @@ pub(super) enum Event {
         path: String,
         node: Node,
     },
-    /// `caller` is a thread's name, or `unchecked` for a sync whose result SQLite ignores.
+    /// A sync that failed. `caller` is the name of the thread that requested the sync, or
+    /// `unchecked` if SQLite ignores the result of this sync.
     FailedSync {
         path: String,
         node: Node,
@@ -202,8 +204,8 @@ impl Trace {
         } else {
             0
         });
-        // The probability that an unsynced change survives: one value for each file, and a last one
-        // for the directories.
+        // Choose the probability that an unsynced change survives the power failure. `chances` has
+        // one probability for each file, followed by one that applies to all directory changes.
         let chance = |_| match survivors {
             Survivors::None => 0.0,
             Survivors::All => 1.0,
@@ -266,9 +268,10 @@ impl Trace {
 
     /// Returns the changes among the first `count` events, and whether each is durable by then.
     fn changes(&self, count: usize) -> impl Iterator<Item = (&Change, bool)> {
-        // Iterate backward, so that at each change these variables show whether the next sync of
-        // its file or directory succeeded. Only that sync counts, because Linux does not write
-        // pages again after a failed sync.
+        // A change is durable if the first sync of its file or directory after the change
+        // succeeded. A later sync does not help, because Linux does not write the pages again after
+        // a failed sync. Iterate backward, so that `files` and `directories` always hold the result
+        // of that first sync when a change is reached.
         let mut files = vec![false; self.files.len()];
         let mut directories = Vec::<&str>::new();
         let mut changes = Vec::new();
@@ -305,7 +308,7 @@ fn parent(path: &str) -> &str {
 }
 
 fn put(file: &mut Vec<u8>, at: usize, data: &[u8]) {
-    // Much faster than `resize` in a debug build.
+    // Pad the file with zeros. In a debug build, `extend_from_slice` is much faster than `resize`.
     file.extend_from_slice(&vec![0; (at + data.len()).saturating_sub(file.len())]);
     file[at..at + data.len()].copy_from_slice(data);
 }

@@ -12,7 +12,8 @@ pub(super) enum Workload {
     Commits,
     Reencryption,
     Migration,
-    /// A migration without disk space for a copy.
+    /// A migration without enough disk space to copy the old records file, so that the store must
+    /// punch holes in that file.
     Punching,
 }
 
@@ -24,7 +25,8 @@ pub(super) enum Step {
     Drain(bool),
 }
 
-/// Steps, and the state before each of them and after the last.
+/// The steps of a workload, and the expected states of the store. `states[i]` is the state before
+/// step `i`, and the last entry is the state after all steps.
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     pub(super) states: Vec<State>,
@@ -143,7 +145,8 @@ fn commits(plan: &mut Plan) {
         truncate_to: Some(18),
         ..starts(2, 18, append(A, 0, vec![produced(18, 2, 2)]))
     }]);
-    // Compaction in a segment, and in the head.
+    // Compact two batches: one that is stored in a segment (partition A), and one that is in the
+    // head (partition B).
     for (partition, old) in [(A, large(11, 500)), (B, batch(2, 2, 1))] {
         plan.push(Step::Compact(
             partition,
@@ -153,8 +156,9 @@ fn commits(plan: &mut Plan) {
             }),
         ));
     }
-    // Partition B fills a segment and continues in a new one, and the full segment is deleted after
-    // a trim. The trim leaves the segment of partition A mostly dead, so that segment is rewritten.
+    // Partition B fills a segment and continues in a new one. Then the log starts of both
+    // partitions advance. B's full segment becomes empty and is deleted. Most batches in A's
+    // segment are now below the log start, so that segment is rewritten.
     plan.write([append(B, 0, larges(4..6, 70_000))]);
     plan.write([append(B, 0, larges(6..7, 9_000))]);
     plan.write([bare(B, 6, 7), in_epoch(2, bare(A, 8, 20))]);
