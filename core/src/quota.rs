@@ -23,9 +23,10 @@ use std::sync::Arc;
 pub const EXCHANGE_MS: u64 = 1_000;
 /// A report older than this is ignored, because its broker is down or unreachable.
 const REPORT_AGE_MS_MAX: u64 = 5 * EXCHANGE_MS;
-/// If two reports of a broker are further apart than this, only a proportional share of the bytes
-/// used between them is debited. A tenant that stayed within its rate while reports were lost must
-/// not be throttled for the whole gap at once.
+/// The longest period whose usage is debited at once. If two reports from a broker are further
+/// apart, the bytes used between them are scaled down to this period. Otherwise a tenant that
+/// stayed within its rate while reports were lost would be charged for the whole gap at once, and
+/// be throttled.
 const DEBITED_MS_MAX: u64 = limiter::CLUSTER_CREDIT_MS - EXCHANGE_MS;
 /// Reported rates are averaged over this many measurements.
 const SAMPLES_MAX: usize = 5;
@@ -46,9 +47,9 @@ pub enum Quota {
 /// A direction in which bytes per second are limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rate {
-    /// From clients.
+    /// Bytes that clients publish.
     Publish = 0,
-    /// To clients.
+    /// Bytes that clients read.
     Read = 1,
 }
 
@@ -132,7 +133,7 @@ pub struct Exceeded {
     pub tenant: String,
     /// The quota that was reached.
     pub quota: Quota,
-    /// That quota's value.
+    /// The configured limit of the quota that was reached.
     pub limit: u64,
     /// For a rate quota, the time until a request is admitted again if there is no further usage.
     /// Otherwise 0.
@@ -163,7 +164,8 @@ struct Account {
 }
 
 impl Ledger {
-    /// Applies the tenants of an image. Existing debts are kept and are repaid at the new rates.
+    /// Applies the tenants and quotas from a new image. A tenant that has exceeded its rate keeps
+    /// its debt of excess bytes, and repays that debt at the new rate.
     pub fn configure(&mut self, now: Mono, tenants: &Arc<Tenants>) {
         if Arc::ptr_eq(&self.tenants, tenants) {
             return;
@@ -222,9 +224,12 @@ impl Ledger {
         self.check_below(tenant, Quota::StoredBytes, self.usage(tenant).stored_bytes)
     }
 
-    /// Admits a dead letter to a tenant's topic. The limit is doubled so that a tenant at its quota
-    /// can dead-letter each of its records once, but cannot grow without limit by resetting a
-    /// group.
+    /// Checks whether a dead letter may be written to a tenant's topic.
+    ///
+    /// Dead letters may use up to twice the tenant's storage quota, so that a tenant at its quota
+    /// can still dead-letter each of its records once. Some limit is needed, because a tenant could
+    /// otherwise store unlimited data by resetting a group and dead-lettering the same records
+    /// again.
     ///
     /// # Errors
     /// Fails if the tenant has reached twice its quota for stored bytes.
@@ -293,8 +298,8 @@ impl Ledger {
             .unwrap_or_default()
     }
 
-    /// Samples each tenant's stored bytes and connections on this broker from `held`, and updates
-    /// its measured rates.
+    /// Records each tenant's current usage on this broker, and updates the tenant's measured rates.
+    /// `held` returns the stored bytes and the number of connections of a given tenant.
     pub fn measure(&mut self, now: Mono, held: impl Fn(&str) -> (u64, u64)) {
         for (name, Account { here, samples, .. }) in &mut self.accounts {
             (here.stored_bytes, here.connections) = held(name);
@@ -324,9 +329,12 @@ impl Ledger {
         used.filter(|(_, used)| *used != Used::default()).collect()
     }
 
-    /// Stores another broker's report, and debits the usage since that broker's previous report.
-    /// Nothing is debited for a broker's first report, or for a total that has decreased because
-    /// the broker restarted. Such a total only becomes the new baseline.
+    /// Stores another broker's report, and debits each tenant for the bytes used since that
+    /// broker's previous report.
+    ///
+    /// A broker's first report debits nothing. A byte total that has decreased, which happens when
+    /// the broker restarts, also debits nothing. In both cases the reported total only becomes the
+    /// baseline for the next report.
     pub fn merge(&mut self, now: Mono, from: BrokerId, report: Report) {
         if let Some((then, previous)) = self.reports.get(&from) {
             let elapsed_ms = now.saturating_sub(*then).max(DEBITED_MS_MAX);

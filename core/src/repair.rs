@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Checks whether a batch from another replica can replace corrupt data at the start of `wanted`,
-/// and returns the batch if so. The batch must have the leader epoch that the local log has at that
-/// offset according to `epochs` (R2). Replicas merge gaps differently, so a gap is trimmed to the
-/// `wanted` offsets.
+/// Checks whether a batch from another replica can replace the corrupt data at the start of the
+/// offset range `wanted`. Returns the batch if it can.
+///
+/// The batch must have the same leader epoch as the local log has at that offset, according to
+/// `epochs` (R2). A gap batch, which covers offsets that hold no records, is trimmed to `wanted`,
+/// because replicas merge adjacent gaps differently.
 pub fn fitted(
     batch: Batch,
     wanted: Range<Offset>,
@@ -57,8 +59,8 @@ pub struct CoverageRequest {
     pub cluster: ClusterId,
 }
 
-/// A broker's response to a broker with a corrupt volume. It lists which of that broker's
-/// partitions the responding broker also holds.
+/// A broker's response to a broker whose volume is corrupt. The response lists the partitions on
+/// the corrupt volume of which the responding broker also holds a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Coverage {
     /// The committed image that the other fields are based on.
@@ -68,13 +70,14 @@ pub struct Coverage {
     is_voter: bool,
     /// The partitions for which the responding broker is in sync and knows of no corrupt batch.
     held: Vec<TopicPartition>,
-    /// The other partitions, with their names.
+    /// The partitions on the corrupt volume that are not in `held`, each with its name.
     lacking: Vec<(TopicPartition, String)>,
 }
 
 impl Coverage {
-    /// Returns the coverage of broker `me`. Returns `None` until broker `corrupt` is fenced,
-    /// because an unfenced broker could still become a partition's only in-sync replica.
+    /// Determines which partitions of broker `corrupt` also have an intact, in-sync replica on
+    /// broker `me`. Returns `None` until the controller has fenced broker `corrupt`, because until
+    /// then that broker could still become a partition's only in-sync replica.
     pub fn of(
         image: &Image,
         me: BrokerId,
@@ -110,8 +113,8 @@ impl Coverage {
 /// Why a corrupt volume must be kept.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StillNeeded {
-    /// A broker loses its vote when its volume is replaced, so the other voters must form a
-    /// majority without it.
+    /// No majority of the voters has responded. A broker loses its vote when its volume is
+    /// replaced, so the other voters must be able to form a majority without that broker.
     #[error("no majority of the voters has confirmed that the cluster works without this broker")]
     NoMajority,
     /// Committed records may exist only on this volume.
@@ -119,9 +122,9 @@ pub enum StillNeeded {
         "no other broker is known to have an intact in-sync replica of {first} (partitions affected: {count})"
     )]
     OnlyReplica {
-        /// The name of one such partition.
+        /// The name of one partition whose only intact in-sync replica may be on this volume.
         first: String,
-        /// The number of such partitions.
+        /// The number of partitions whose only intact in-sync replica may be on this volume.
         count: usize,
     },
 }

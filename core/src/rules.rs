@@ -5,13 +5,15 @@
 /// scenarios from `tests/README.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Weakening {
-    /// Classic Bully: win without a majority (`split_brain_classic_bully`).
+    /// A candidate becomes controller without a majority of the voters, as in the classic Bully
+    /// algorithm (`split_brain_classic_bully`).
     NoMajority,
     /// Brokers accept COORDINATOR and HEARTBEAT messages of any epoch (`late_coordinator_message`).
     ObeyStaleCoordinator,
-    /// Respond before the promise is synced (`promise_forgotten_on_crash`).
+    /// A voter responds to a candidate before its promise is synced to disk
+    /// (`promise_forgotten_on_crash`).
     PromiseNotPersisted,
-    /// Grant one epoch to several candidates (`double_vote_same_epoch`).
+    /// A voter promises the same epoch to several candidates (`double_vote_same_epoch`).
     DoubleVote,
     /// The winner of an election keeps its own image, even if a voter has a newer one
     /// (`winner_keeps_own_stale_image`).
@@ -19,12 +21,12 @@ pub enum Weakening {
     /// Images are compared by version alone, ignoring their epochs
     /// (`compare_version_without_epoch`).
     CompareVersionOnly,
-    /// Apply ACCEPT messages of older epochs (`zombie_proposal_unfenced`).
+    /// Voters apply ACCEPT messages of older epochs (`zombie_proposal_unfenced`).
     NoEpochFence,
-    /// A new controller commits the image that it adopted under the image's old epoch and version,
-    /// instead of under its own epoch (`figure8_old_tag`).
+    /// A new controller commits the image from the previous controller under the image's old epoch
+    /// and version, instead of under the new epoch (`figure8_old_tag`).
     NoBarrier,
-    /// Apply images before they are committed (`act_before_commit`).
+    /// Brokers apply images before the images are committed (`act_before_commit`).
     ApplyUncommitted,
     /// A voter with a new volume keeps its vote (`amnesiac_voter`).
     AmnesiacVoter,
@@ -48,8 +50,8 @@ pub enum Weakening {
     /// The leader drops members from its ISR before the change is committed
     /// (`isr_shrunk_before_commit`).
     ShrinkBeforeCommit,
-    /// After a leader requests that a replica be added to the ISR, it does not wait for that
-    /// replica's acks until it learns that the change is committed (`isr_expansion_not_counted`).
+    /// A leader requests that a replica be added to the ISR, but keeps committing records without
+    /// that replica's acks until the ISR change is confirmed (`isr_expansion_not_counted`).
     PendingNotCounted,
     /// A follower joins the ISR as soon as it reaches the high watermark, even if it has not
     /// reached the start of the leader's epoch (`join_against_hw_only`).
@@ -63,7 +65,7 @@ pub enum Weakening {
     AckOwnLogEnd,
     /// Followers accept replication items from older leaders (`follower_ignores_leader_epoch`).
     IgnoreLeaderEpoch,
-    /// A wiped replica stays in its ISRs (`wiped_replica_still_in_isr`).
+    /// A replica whose volume was wiped stays in the ISR (`wiped_replica_still_in_isr`).
     WipedStaysInIsr,
     /// Acks and ISR change requests remain valid after their broker has restarted and registered
     /// again (`join_request_outlives_restart`).
@@ -83,14 +85,16 @@ pub enum Weakening {
     RebalanceWhileUnhealthy,
     /// A draining broker can be forgotten while it holds replicas.
     ForgetWithReplicas,
-    /// A removed replica discards its records although its leader may still count on them.
+    /// A replica that was removed from a partition discards its records before the leader epoch
+    /// changes, although the current leader may still rely on that replica.
     DiscardInSameEpoch,
     /// A restarted leader keeps its leader epoch (`leader_resumes_same_epoch`).
     ResumeLeaderEpoch,
     /// Leaders append an idempotent producer's batches without checking their sequence
     /// (`retry_after_ambiguous_timeout`).
     NoSequenceCheck,
-    /// A leader confirms its leadership without proof (`replaced_leader_answers_from_memory`).
+    /// A leader reports that it still leads a partition without checking that it has not been
+    /// replaced (`replaced_leader_answers_from_memory`).
     UnprovenLeadership,
     /// A leader rejects records based on the contents of its log, without first confirming that it
     /// is still the leader (`replaced_leader_denies_a_record`).
@@ -107,12 +111,13 @@ pub enum Weakening {
     /// Several records with the same key are delivered to workers at the same time
     /// (`workers_of_lost_coordinators`).
     KeysTogether,
-    /// Discovery's map replaces the known peers (`discovery_restart_empty`).
+    /// A broker replaces its list of known peers with the list from the discovery service, instead
+    /// of merging the two lists (`discovery_restart_empty`).
     DiscoveryReplaces,
     /// Leaders append a transaction's records without checking that it is still open.
     UnverifiedTransactions,
-    /// Leaders append a resent marker a second time, which wrongly ends the producer's next
-    /// transaction.
+    /// When a transaction marker is sent again, the leader appends it again. The duplicate marker
+    /// wrongly ends the producer's next transaction.
     RepeatedMarkers,
     /// A coordinator writes markers before its decision is committed.
     MarkersBeforeDecision,
@@ -122,8 +127,8 @@ pub enum Weakening {
     UnfencedTransactions,
     /// A restarted replica leads without comparing its log (`log_loses_its_end`).
     NoLogComparison,
-    /// A restarted replica leads once its wait for the other replicas times out, even if it has
-    /// compared its log with none of them (`intact_replica_returns_late`).
+    /// A restarted replica starts to lead when its wait for the other replicas times out, even if
+    /// it has not compared its log with any other replica's log (`intact_replica_returns_late`).
     ComparisonTimesOut,
     /// Logs are compared only by the epochs of their records, ignoring which leader last verified
     /// each log (`damage_undoes_a_truncation`).
@@ -134,40 +139,43 @@ pub enum Weakening {
     /// A leader keeps its partitions however slow or cut off it is (`one_disk_is_slow`,
     /// `leader_reaches_no_follower`).
     HandicappedLeads,
-    /// A slow follower stays in sync for as long as it keeps up (`one_disk_is_slow`).
+    /// A follower that is known to be slow stays in the ISR as long as it does not exceed the lag
+    /// limit (`one_disk_is_slow`).
     ImpairedStaysInIsr,
-    /// A broker counts as slow even if all others are too (`all_disks_are_slow`).
+    /// A broker is reported as slow even if all other brokers are equally slow
+    /// (`all_disks_are_slow`).
     AbsoluteSlowness,
     /// Timeouts do not grow with measured delays and failed elections (`all_disks_are_slow`).
     FixedTimeouts,
     /// A broker whose fault keeps recurring is considered healthy again as quickly as after its
     /// first fault (`disk_is_slow_again_and_again`).
     NoReturnDelay,
-    /// A leader removes followers from the ISR although it could not commit without them
-    /// (`leader_reaches_no_follower`).
+    /// A leader removes lagging followers from the ISR even if the remaining members could not
+    /// commit records either (`leader_reaches_no_follower`).
     FollowersBlamed,
     /// A write that never completes is not treated as a fault (`leader_disk_hangs`).
     NoWatchdog,
     /// A broker that has lost contact with the controller keeps serving all partitions as if its
     /// state were current (`broker_is_cut_off`).
     NeverDetached,
-    /// Any response of a peer counts as contact, even if this broker is fenced
-    /// (`fenced_broker_reaches_its_replicas`).
+    /// A broker considers itself in contact with the cluster whenever any peer responds, even if
+    /// the controller has fenced the broker (`fenced_broker_reaches_its_replicas`).
     FencingIgnored,
-    /// A broker with a controller keeps serving its clients, even if it cannot reach their
-    /// partitions' leaders (`broker_reaches_only_the_controller`).
+    /// A broker that can reach the controller keeps serving its clients, even if it cannot reach
+    /// the leaders of the partitions that the clients use (`broker_reaches_only_the_controller`).
     LinksIgnored,
     /// A broker that has lost contact with the controller assumes, without evidence, that the other
     /// brokers are serving clients without it (`controller_majority_is_lost`).
     ExcludedBySilence,
-    /// A corrupt batch is replaced by any batch with its offsets
-    /// (`repair_meets_a_diverged_replica`).
+    /// A corrupt batch is replaced by any batch that has the same offsets, even if that batch is
+    /// from a different leader epoch (`repair_meets_a_diverged_replica`).
     RepairFromAnyEpoch,
     /// A broker discards its corrupt volume although it is the only in-sync replica of a partition
     /// (`corrupt_volume_has_the_only_replica`).
     ReplaceOnlyReplica,
-    /// A broker discards its corrupt volume, and so loses its vote, although the other voters
-    /// cannot form a majority without it (`corrupt_volume_has_a_needed_vote`).
+    /// A broker discards its corrupt volume although the other voters cannot form a majority
+    /// without this broker. Discarding the volume costs the broker its vote in controller elections
+    /// (`corrupt_volume_has_a_needed_vote`).
     ReplaceNeededVoter,
 }
 
@@ -179,7 +187,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Returns all rules but these.
+    /// Returns a rule set in which the rules in `weakened` are disabled and all other rules are
+    /// enabled.
     pub fn all_but(weakened: &[Weakening]) -> Self {
         Self {
             off: weakened

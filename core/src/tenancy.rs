@@ -33,8 +33,8 @@ fn producer_id(tenant: &str, producer: Producer) -> Uuid {
         .chain_update(tenant)
         .finalize();
     let id = uuid::Builder::from_custom_bytes(*digest.first_chunk().expect("32 bytes")).into_uuid();
-    // A Kafka producer's id must map to another Kafka id, which has 63 bits, because Kafka
-    // producers have their own sequence rules.
+    // Kafka producers have their own rules for sequence numbers, so the scoped id of a Kafka
+    // producer must be a Kafka id too. Kafka ids have 63 bits.
     if producer.is_kafka() {
         Producer::kafka_id(id.as_u64_pair().0 >> 1)
     } else {
@@ -55,8 +55,9 @@ pub fn tagged_publish(tenant: &str, id: Uuid) -> Uuid {
     Uuid::from_bytes(bytes)
 }
 
-/// Returns whether a delayed publish has this tenant's tag. Retagging another tenant's id gives no
-/// access, because the result is a different id.
+/// Returns whether the id of a delayed publish carries this tenant's tag. A tenant cannot access
+/// another tenant's publish by replacing the tag, because the tag is part of the id and the changed
+/// id no longer identifies that publish.
 pub fn is_publish_of(tenant: &str, id: Uuid) -> bool {
     tagged_publish(tenant, id) == id
 }

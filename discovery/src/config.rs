@@ -54,8 +54,8 @@ pub struct Config {
     pub port: u16,
     /// A second port on the same host, for metrics and probes only.
     pub metrics_port: Option<u16>,
-    /// The secret that signs pushes to brokers and authenticates their registrations. Without a
-    /// secret, the service listens only on loopback.
+    /// The secret that signs the address updates sent to brokers, and authenticates the brokers'
+    /// registrations. Without a secret, the service listens only on loopback.
     pub secret: Option<PeerSecret>,
     /// If true, the broker map is pushed and served only over TLS.
     pub tls_only: bool,

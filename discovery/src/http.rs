@@ -42,7 +42,8 @@ impl State {
     }
 }
 
-/// With `tls_only`, only probes and metrics are served without TLS.
+/// Returns the router for the service's main port. If `tls_only` is true, all routes except probes
+/// and metrics require TLS.
 pub(crate) fn router(state: State, tls_only: bool) -> Router {
     let map = Router::new()
         .route("/brokers", get(brokers))

@@ -198,8 +198,9 @@ async fn serve(
         () = late => Ok(()),
         _ = &mut service => Err(anyhow::anyhow!("the task that keeps the registry ended")),
     };
-    // The router has been dropped, and with it every sender to the service. Pushes in flight can be
-    // aborted, because they are only hints.
+    // The HTTP server has stopped, so no more requests can reach the registry task. Aborting the
+    // task also aborts its address updates to brokers, which is safe because those updates are only
+    // hints.
     service.abort();
     tracing::info!("discovery stopped");
     result
@@ -231,9 +232,11 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cancels `stop` when standard input closes, which happens whenever the parent process exits, even
-/// if it is killed. The wait runs on a dedicated thread, because a read from a terminal cannot be
-/// interrupted and would block the runtime's shutdown.
+/// Cancels `stop` when standard input closes. Standard input closes whenever the parent process
+/// exits, even if the parent is killed.
+///
+/// A dedicated thread reads standard input, because a read from a terminal cannot be interrupted
+/// and would block the runtime's shutdown.
 fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     let wait = move || {
         // Both end of input and a read error mean that the parent is gone.

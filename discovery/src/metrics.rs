@@ -44,7 +44,7 @@ impl Metrics {
         self.pushes_failed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns everything in Prometheus' text format.
+    /// Returns all metrics in Prometheus' text format.
     pub fn render(&self, brokers: &[Listed]) -> String {
         let stale = brokers.iter().filter(|broker| broker.stale).count();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();

@@ -43,12 +43,13 @@ impl Pusher {
         tls: Option<PeerTls>,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
-        // This fails if another part of the process has already installed a provider, which works
-        // equally well.
+        // Ignore the error, which only means that another part of the process has already installed
+        // a TLS crypto provider. Any provider works here.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // Connect to brokers directly, because a proxy from the environment is meant for external
-        // traffic. Pass an empty list of certificate authorities, because loading the system's list
-        // fails in container images that have none.
+        // Ignore proxies that are configured in the environment, because they are meant for
+        // external traffic and not for brokers. Without TLS, pass an empty list of certificate
+        // authorities. The client would otherwise load the system's list, which fails in container
+        // images that have no such list.
         let builder = match &tls {
             Some(tls) => reqwest::Client::builder().tls_backend_preconfigured(tls.client()),
             None => reqwest::Client::builder().tls_certs_only([]),

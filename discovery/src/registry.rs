@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 /// A broker that has not registered for this long is shown as stale. Brokers register every ten
-/// seconds, so this is thirty missed registrations. The entry is still kept, because missed
-/// registrations imply nothing about the broker's health.
+/// seconds, so this time equals thirty missed registrations. A stale entry is not removed, because
+/// a broker that stops registering may still be healthy.
 pub const STALE_AFTER_MS: Mono = 300_000;
-/// How long a controller's membership report is relayed. The controller reports every second while
-/// a broker is fenced.
+/// How long the service passes on the controller's list of live brokers after receiving it. The
+/// controller sends a new list every second while any broker is fenced.
 const MEMBERSHIP_TTL_MS: Mono = 5_000;
 
 /// The brokers' addresses, as they registered them.
@@ -41,7 +41,8 @@ pub enum Registered {
     Added,
     /// The broker's entry changed.
     Updated,
-    /// Another volume took over the id: a replaced disk, or two brokers configured with one id.
+    /// A broker with a different volume registered under an id that was already known. Either the
+    /// broker's disk was replaced, or two brokers are configured with the same id.
     TakenOver {
         /// The entry that was replaced.
         previous: Box<DiscoveryEndpoint>,
@@ -116,8 +117,9 @@ impl Registry {
         (now.saturating_sub(*reported_at) < MEMBERSHIP_TTL_MS).then(|| membership.clone())
     }
 
-    /// Applies a broker's registration. Of two registrations for the same volume, the one with the
-    /// higher start counter wins. Otherwise the most recent one wins.
+    /// Applies a broker's registration, which normally replaces that broker's previous entry. The
+    /// registration is ignored if the existing entry has the same volume and a higher start
+    /// counter.
     ///
     /// # Errors
     /// See [`RegisterError`].

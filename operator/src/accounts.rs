@@ -32,16 +32,19 @@ use tracing::{debug, info, warn};
 /// Where Kubernetes publishes its keys and its issuer. Every service account may read both.
 const KEYS: &str = "/openid/v1/jwks";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
-/// The interval between passes, and therefore how long brokers may lack a new key.
+/// The interval at which the operator updates the brokers' signing keys and account lists. Brokers
+/// may lack a new key for this long.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The timeout for a pass. A connection to the API server can hang for minutes.
+/// The timeout for one update of the brokers' keys and account lists. Without a timeout, a
+/// connection to the API server could hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(20);
-/// The interval in seconds at which a watch is renewed. It bounds how long an account's deletion
-/// can go unnoticed because of a dead connection.
+/// The interval in seconds at which the watch on service accounts is renewed. If the watch's
+/// connection is dead, the deletion of an account goes unnoticed for at most this long.
 const WATCH_SECONDS: u32 = 25;
 /// The time limit for reading pending watch events before a pass.
 const CATCH_UP: Duration = Duration::from_millis(200);
-/// The largest document that a controller of version 0.2.0 accepts.
+/// The maximum size of the document with signing keys and accounts that a controller of version
+/// 0.2.0 accepts.
 const RELEASED_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of issuers to keep, including former ones.
 const ISSUERS_MAX: usize = 4;
@@ -55,7 +58,8 @@ struct Accounts {
     rolls: Vec<Roll>,
     /// The file with the operator's own token, which Kubernetes renews.
     token_file: Option<String>,
-    /// The document that was sent last. Brokers of version 0.2.0 cannot return their copy.
+    /// The keys and accounts that were last sent to the brokers. The operator remembers them
+    /// because brokers of version 0.2.0 cannot return their stored copy.
     sent: Option<AccountKeys>,
 }
 
@@ -163,11 +167,12 @@ fn record(roll: &mut Roll, event: watcher::Event<Account>) {
 
 impl Accounts {
     async fn pass(&mut self) -> anyhow::Result<()> {
-        // Read the time first. The account lists are current now, but the requests below may take a
-        // while.
+        // Read the time before sending any request. The timestamp states when the account lists
+        // were current, and the requests below may take a while.
         let now_ms = Timestamp::now().as_millisecond();
-        // Skip clusters without authentication. Sending keys for the first time raises the feature
-        // level, which locks out older brokers.
+        // Send nothing to a cluster that has authentication disabled. Such a cluster needs no keys,
+        // and sending keys would raise its feature level, which prevents older brokers from
+        // joining.
         let session: Value = self
             .client
             .transport()
@@ -244,9 +249,9 @@ impl Accounts {
             None => Value::Null,
         };
         document.audiences = texts(&claims["aud"]);
-        // After the issuer changes, the OpenID discovery document shows the new issuer earlier than
-        // the operator's token does. Errors are ignored, because access to the document may be
-        // restricted.
+        // Also read the issuer from the OpenID discovery document, because a changed issuer appears
+        // there before it appears in the operator's token. Ignore errors, because access to the
+        // document may be restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
         // Keep former issuers, because pods keep their tokens for a while after the issuer changes.
         // However, if the brokers hold none of the current keys, their issuers belong to a
@@ -270,8 +275,8 @@ impl Accounts {
         Ok(document)
     }
 
-    /// Shrinks the document to `bytes_max`. Returns the namespaces that were omitted although their
-    /// accounts have permissions.
+    /// Removes namespaces from `document` until it fits into `bytes_max`. Returns the namespaces
+    /// that had to be removed although their service accounts have permissions on the brokers.
     async fn trim(
         &self,
         document: &mut AccountKeys,

@@ -1,10 +1,12 @@
 //! The operator's requests to the brokers.
 //!
-//! One task reads the state of topics, and serves all waiting callers together. If few topics are
-//! wanted, it requests each individually. Otherwise it requests the list of all topics. Reconciling
-//! a thousand topics together therefore costs a few dozen requests, and every observation is still
-//! newer than the call that requested it. The exception is a failure, which is cached briefly and
-//! also returned to later callers. Otherwise each of a thousand topics would wait for unresponsive
+//! One task reads the state of topics, and serves all waiting callers together. If the callers need
+//! only a few topics, the task requests each topic individually. Otherwise it requests the list of
+//! all topics. Reconciling a thousand topics therefore costs only a few dozen requests. Each caller
+//! still gets a state that was read after its call began.
+//!
+//! Failures are the exception: a failure is cached briefly and also returned to later callers.
+//! Without this cache, the reconciliation of each topic would wait separately for unresponsive
 //! brokers.
 
 pub mod work;
@@ -32,7 +34,8 @@ use tracing::debug;
 
 /// The capacity of the task's request queue. Further callers wait for space.
 const ASKS_MAX: usize = 512;
-/// The maximum number of topics to request individually. For more, the whole list is requested.
+/// The maximum number of topics to request individually. If more topics are needed, the list of all
+/// topics is requested instead.
 const SINGLE_MAX: usize = 4;
 /// How long information about the brokers themselves is cached.
 const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
@@ -42,8 +45,8 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
 const GROUPS_AT_ONCE: usize = 8;
 /// The maximum number of groups to request in one call of `Brokers::groups`.
 const GROUPS_MAX: usize = 1_000;
-/// The time limit for requesting all groups. It is needed because each group whose coordinator is
-/// unavailable takes the full retry time of a request.
+/// The time limit for requesting the status of all groups. Without this limit, each group whose
+/// coordinator is unavailable would add the time that a request takes to exhaust its retries.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(30);
 
 struct Ask {
@@ -75,7 +78,8 @@ impl Brokers {
     /// Returns the brokers' view of a topic, read after this call began.
     ///
     /// # Errors
-    /// Fails if no broker responds, or if none responded a moment ago.
+    /// Fails if no broker responds. Such a failure is cached briefly, so calls that follow soon
+    /// afterwards fail too.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
@@ -181,9 +185,9 @@ impl Brokers {
     /// # Cancel safety
     /// Same as [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
-        // Check the owner first, because the brokers' ownership check also passes for a topic
-        // without an owner. An object that was refused such a topic must not assign the topic to
-        // its own namespace.
+        // Check that `owner` really owns the topic, because the brokers also accept the change
+        // below if the topic has no owner. Without this check, an object that was not allowed to
+        // adopt an unowned topic could still assign that topic to the object's namespace.
         if self
             .observe(topic)
             .await?
@@ -254,11 +258,11 @@ impl Brokers {
     }
 }
 
-/// Returns (topic, group, lag) for each partition whose lag is known. Unknown lags are omitted,
-/// because zero would imply that everything was read.
+/// Returns (topic, group, lag) for each partition whose lag is known. An unknown lag is omitted
+/// instead of being reported as zero, because zero means that the group has read all records.
 fn known_lags(answer: Result<GroupStatus, CallError>) -> Vec<(String, String, i64)> {
-    // The group was deleted meanwhile, or its coordinator is unavailable. Other groups are
-    // unaffected.
+    // A failed request means that the group was just deleted or that its coordinator is
+    // unavailable. Skip only this group, because other groups are unaffected.
     let answer = answer.inspect_err(|error| debug!(%error, "a group was skipped"));
     let Ok(GroupStatus {
         group_id,
@@ -351,8 +355,9 @@ impl Looker {
     ) -> Result<(Arc<Observed>, BTreeMap<String, TopicDescription>), CallError> {
         let facts = self.cluster().await?;
         let admin = self.client.admin();
-        // Without a controller, a broker cannot confirm that a topic does not exist, but it can
-        // still return its list of topics.
+        // Request the whole topic list if many topics are needed, or if there is no controller.
+        // Without a controller, a broker cannot confirm that a single topic does not exist, but it
+        // can still list its topics.
         if asks.len() > SINGLE_MAX || !facts.controller {
             let answer = self
                 .client
@@ -360,7 +365,8 @@ impl Looker {
                 .send(Request::get("/admin/topics"))
                 .await?;
             if !facts.controller {
-                // This broker may be cut off from the others, so use another one next time.
+                // The broker that responded may be cut off from the rest of the cluster, so send
+                // the next request to a different broker.
                 self.client.transport().avoid(&answer.broker);
             }
             let list: TopicList = answer.json()?;
@@ -397,8 +403,9 @@ impl Looker {
         match self.ask_cluster().await {
             Ok(facts) => {
                 let facts = Arc::new(facts);
-                // Cache only while there is a controller, so that the end of an election is seen
-                // immediately.
+                // Cache the cluster's state only if the cluster has a controller. During an
+                // election, the state is requested every time, so that the new controller is
+                // noticed immediately.
                 self.cluster = facts
                     .controller
                     .then(|| (Instant::now(), Arc::clone(&facts)));

@@ -1,8 +1,9 @@
-//! Protects the brokers' persistent volume claims from pruning.
+//! Protects the brokers' persistent volume claims from being pruned (deleted) by tools such as Argo
+//! CD.
 //!
 //! Claims inherit the label `app.kubernetes.io/instance`, so Argo CD can mistake them for a part of
-//! the application. The chart cannot annotate them, because the claim template of an existing
-//! StatefulSet is immutable.
+//! the application. The operator adds the protective annotations. The Helm chart cannot add them,
+//! because the claim template of an existing StatefulSet is immutable.
 
 use crate::keep;
 use crate::reconcile::Context;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// The timeout for a pass. A connection to the API server can hang for minutes.
+/// The timeout for one round of annotating the claims. Without a timeout, a connection to the API
+/// server could hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Annotates new claims periodically. Runs until the future is dropped, which is safe at any point.
@@ -45,13 +47,15 @@ async fn annotate_claims(context: &Context, statefulset: &str) -> Result<(), kub
     for ordinal in 0..replicas.unwrap_or_default() {
         let name = format!("data-{statefulset}-{ordinal}");
         let claim = match claims.get_metadata(&name).await {
-            // The chart's Role grants access only to the first `broker.replicaCount` claims, and to
-            // no claims if persistence is disabled.
+            // Skip claims that are missing or forbidden. The Helm chart's Role grants access only
+            // to the first `broker.replicaCount` claims, and to no claims if persistence is
+            // disabled.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => continue,
             found => found?,
         };
 
-        // Values from persistence.annotations take precedence.
+        // Add only the annotations that the claim lacks, so that values from the Helm chart's
+        // `persistence.annotations` take precedence.
         let mut missing = keep::annotations();
         missing.retain(|name, _| !claim.annotations().contains_key(name));
         if !missing.is_empty() {

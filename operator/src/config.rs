@@ -171,8 +171,8 @@ pub struct Config {
     pub place: Installation,
     /// Namespaces whose Topics may adopt topics that belong to no namespace.
     pub adopters: Watched,
-    /// If tenancy is enabled, the namespaces whose resources are reconciled although they are not
-    /// tenants. With tenancy, all namespaces are watched.
+    /// `None` if tenancy is disabled. Otherwise the operator watches all namespaces, and this field
+    /// lists the namespaces that are not tenants but whose resources are still reconciled.
     pub tenancy: Option<Watched>,
     /// Addresses of brokers.
     pub brokers: Vec<String>,
@@ -185,7 +185,7 @@ pub struct Config {
     pub tls_only: bool,
     /// The brokers' StatefulSet.
     pub statefulset: Option<String>,
-    /// The interval between periodic passes over the same topic.
+    /// The interval at which each topic is reconciled again even if nothing has changed.
     pub resync: Duration,
     /// How long the deletion of a Topic waits for unavailable brokers before its finalizer is
     /// removed anyway.

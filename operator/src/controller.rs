@@ -28,14 +28,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 use watch::Watch;
 
-/// The delay before the next pass over an object whose change is in progress, unless an event
-/// arrives first.
+/// The delay before an object is reconciled again while a change to its topic is in progress. An
+/// event from the brokers can trigger the reconciliation earlier.
 const SOON: Duration = Duration::from_millis(500);
-/// When an event affects all objects, their passes are spread randomly over this period.
+/// When an event affects all objects, their reconciliations are spread randomly over this period.
 const SPREAD: Duration = Duration::from_secs(1);
-/// How long running passes may take during shutdown.
+/// How long shutdown waits for reconciliation passes that are still running.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
-/// The delay between an observation becoming stale and the next pass over its object.
+/// When the last observation of a topic on the brokers becomes stale, the topic's object is
+/// reconciled again after this short delay.
 const MOMENT: Duration = Duration::from_millis(50);
 /// The backoff after consecutive failures.
 const BACK_OFF: RetryPolicy = RetryPolicy {
@@ -94,8 +95,9 @@ impl Controller {
         }
     }
 
-    /// Runs until `stop` is cancelled for a shutdown, or `lost` is cancelled because the Lease was
-    /// lost. After `stop`, running passes may finish. After `lost`, they are aborted.
+    /// Runs the reconcile loop until `stop` or `lost` is cancelled. `stop` signals a shutdown, and
+    /// running reconciliation passes get time to finish. `lost` signals that the operator has lost
+    /// its Lease, and running passes are aborted.
     pub async fn run(
         mut self,
         mut feed: mpsc::Receiver<Heard>,
@@ -113,7 +115,8 @@ impl Controller {
         );
         let surveying = tokio::spawn(lost.clone().run_until_cancelled_owned(surveying));
 
-        // The tenants may already be listed, so treat the current value as a change.
+        // The list of tenants may have been published before this subscription. Mark it as changed,
+        // so that the loop below processes the current list.
         let mut tenancy = self.context.tenancy.subscribe();
         tenancy.mark_changed();
         let mut gauge_timer = tokio::time::interval(Duration::from_secs(1));
@@ -143,7 +146,8 @@ impl Controller {
             let ended = async { while self.passes.join_next().await.is_some() {} };
             tokio::select! {
                 () = lost.cancelled() => {}
-                // A pass that takes longer is aborted, and the next operator continues its work.
+                // Passes that are still running after this timeout are aborted below. The next
+                // operator reconciles their objects again.
                 _ = tokio::time::timeout(DRAIN_TIME_MAX, ended) => {}
             }
         }
@@ -154,8 +158,8 @@ impl Controller {
     }
 
     fn may_begin(&self) -> bool {
-        // Wait for the complete list. Otherwise the first objects would be reconciled without
-        // knowing which others declare the same topic.
+        // Start no pass until all `Topic` objects have been listed. Otherwise an object could be
+        // reconciled without knowing that another object declares the same topic.
         self.pulse.synced() && self.passes.len() < self.context.config.concurrency
     }
 
@@ -203,8 +207,9 @@ impl Controller {
         let (key, done) = match ended {
             Ok(ended) => ended,
             Err(panic) => {
-                // Abort the process. The panic does not identify the pass's object, so that object
-                // would never be reconciled again.
+                // Abort the whole process. The join error does not identify the object that was
+                // being reconciled, so that object would stay marked as in progress and never be
+                // reconciled again.
                 error!(%panic, "a pass panicked");
                 std::process::abort();
             }
@@ -218,9 +223,10 @@ impl Controller {
             && let Some(cached) = self.objects.get(&key)
             && cached.topic.metadata.uid == topic.metadata.uid
         {
-            // Cache the version that this pass wrote. It may include changes that others made just
-            // before the write. Those changes must be detected here, because the same version is
-            // ignored when the watch delivers it later.
+            // Cache the version of the object that this pass wrote. That version may include
+            // changes that another client made just before the write. If so, queue a new pass here.
+            // The watch will deliver the same version later, but it will be ignored because it is
+            // already cached.
             if self.objects.put(topic, now) {
                 self.queue.ask(key.clone(), now);
             }
@@ -258,7 +264,8 @@ impl Controller {
             Again::Never => return,
         };
 
-        // Come back when the observation becomes stale, so that the status reports that in time.
+        // Reconcile the object again as soon as the last observation of the brokers becomes stale,
+        // so that the object's status reports the staleness promptly.
         let stale_at = done
             .observed_at
             .map(|at| at + self.context.config.observation_age + MOMENT);
@@ -320,8 +327,9 @@ impl Controller {
             return;
         };
 
-        // The topic outlives this object if the policy retains it or if other objects declare it.
-        // Releasing the topic lets other objects, including those of other operators, see that it
+        // The topic outlives the deleted object if the deletion policy is `Retain`, or if other
+        // objects declare the same topic. In that case, remove the topic's owner on the brokers.
+        // Other objects, including objects that other operators manage, can then see that the topic
         // has no owner.
         let topic_remains =
             topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
@@ -373,8 +381,9 @@ impl Controller {
         }
     }
 
-    /// Updates the gauges that count objects and namespaces that cannot be listed. Runs on a timer,
-    /// because no events arrive during an outage.
+    /// Updates two gauges: the number of `Topic` objects by readiness, and the number of namespaces
+    /// that cannot be listed. A timer calls this function, because no watch events arrive during an
+    /// outage.
     fn update_gauges(&self, namespaces_refused: usize) {
         let metrics = &self.context.metrics;
         let refused = i64::try_from(namespaces_refused).unwrap_or(i64::MAX);
@@ -383,7 +392,8 @@ impl Controller {
         let mut ready: BTreeMap<&'static str, i64> =
             [("True", 0), ("False", 0), ("Unknown", 0)].into();
         let tenancy = self.tenancy.clone().unwrap_or_default();
-        // Objects that are ignored must not raise the alert for Topics that are not ready.
+        // Do not count objects in namespaces that the operator ignores. They must not trigger the
+        // alert about Topics that are not ready.
         let is_served =
             |topic: &Topic| tenancy.standing(&Key::of(topic).namespace) != Standing::Ignored;
 

@@ -2,8 +2,11 @@
 //! server checks.
 //!
 //! The CRD is generated from these types. `manifests/crd.yaml` is the output of [`yaml`], and a
-//! test fails if they differ. Checks that need the brokers are reported as conditions
-//! ([`crate::status`]) instead of rules, because a topic may be declared before its cluster is up.
+//! test fails if they differ.
+//!
+//! A `Topic` may be created before its Pubsub cluster is running. Checks that need the brokers are
+//! therefore not validation rules. Their results are reported as status conditions
+//! ([`crate::status`]).
 
 #![allow(
     unreachable_pub,
@@ -30,8 +33,8 @@ use subscription::Subscription;
 pub const GROUP: &str = "pubsub.dev";
 /// Version of the API.
 pub const VERSION: &str = "v1alpha1";
-/// The finalizer that holds a `Topic` until its topic is deleted. It is set only where the deletion
-/// policy needs it.
+/// The finalizer that keeps a `Topic` object from being removed until its topic is deleted on the
+/// brokers. The operator adds it only to objects whose deletion policy requires that deletion.
 pub const FINALIZER: &str = "pubsub.dev/topic";
 /// The maximum number of partitions that the status describes. For a topic with more, the status
 /// sets `truncated`.
@@ -168,7 +171,8 @@ impl Topic {
         recorded.unwrap_or_else(|| self.declared_name())
     }
 
-    /// Returns whether the object has had a topic. From then on, the topic's name is final.
+    /// Returns whether the object has ever had a topic on the brokers. Once it has, the topic's
+    /// name can no longer change.
     pub fn had_topic(&self) -> bool {
         self.status
             .as_ref()
@@ -424,10 +428,11 @@ pub fn definition() -> CustomResourceDefinition {
             .as_mut()
             .and_then(|schema| schema.open_api_v3_schema.as_mut());
         let Some(schema) = schema else { continue };
-        // Make the spec optional, because none of its fields is required. Give it a default,
-        // because the validation rules that compare with the old object need a spec. The API server
-        // checks this default against those rules when the CRD is installed, so it must include
-        // every field's default.
+        // Make the spec optional, because none of its fields is required.
+        //
+        // An omitted spec gets a default value, because the validation rules that compare the new
+        // spec with the old spec need both to exist. The default value must spell out every field's
+        // default, because the API server checks it against those rules when the CRD is installed.
         schema.required = None;
         if let Some(spec) = schema
             .properties

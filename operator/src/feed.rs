@@ -1,10 +1,11 @@
-//! Listens to the brokers' event feed. Events only trigger a pass, which reads the actual state.
-//! While the feed is unavailable, topics are reconciled at the resync interval.
+//! Listens to the brokers' event feed. An event only triggers a reconciliation, which then reads
+//! the actual state from the brokers. While the feed is unavailable, topics are reconciled at the
+//! resync interval.
 //!
-//! Each broker reports its own view, and the operator listens to two brokers at once, over
-//! connections called lanes. One broker is not enough, because a machine that fails does not close
-//! its connections. Its feed would be silent for a while, exactly when the most important events
-//! occur.
+//! Each broker reports its own view of the cluster. The operator listens to two brokers at once,
+//! over connections called lanes. One broker is not enough, because a machine that fails does not
+//! close its connections. The failed broker's feed would just be silent for a while, and the
+//! operator would miss the events about that failure, which matter most.
 
 use crate::metrics::Metrics;
 use pubsub_client::Client;
@@ -19,9 +20,11 @@ use tracing::{debug, info};
 
 /// The number of brokers to listen to at the same time.
 const LANES: usize = 2;
-/// The backoff between connection attempts, which never stop. The cap is low so that the operator
-/// soon reconnects to a recovered broker. Until it does, it has only one feed, and would not notice
-/// the failure of that feed's broker.
+/// The backoff between attempts to connect to a broker's event feed. The attempts never stop.
+///
+/// The maximum delay is short so that the operator reconnects soon after a broker recovers. While
+/// disconnected, the operator listens to only one other broker, and would not notice if that broker
+/// failed too.
 const RETRY: RetryPolicy = RetryPolicy {
     first: Duration::from_millis(250),
     cap: Duration::from_secs(3),
@@ -44,20 +47,20 @@ fn heard(observed: Observed) -> Heard {
     }
 }
 
-/// The brokers that lanes are listening to. No two lanes may share a broker, because both would
-/// fail together.
+/// The brokers whose event feeds the operator is listening to. Each feed connection, called a lane,
+/// must use a different broker. Otherwise one broker failure would interrupt both connections.
 #[derive(Clone, Default)]
 struct Taken(Arc<Mutex<BTreeSet<String>>>);
 
-/// A lane's reservation of a broker. Dropping it releases the broker.
+/// Reserves a broker for one event feed connection. Dropping this value releases the broker.
 struct TakenBroker {
     broker: String,
     taken: Taken,
 }
 
 impl Taken {
-    /// Reserves a live broker that no lane is listening to. Successive values of `turn` rotate
-    /// through these brokers. Returns `None` if there is no such broker.
+    /// Reserves a live broker whose event feed the operator is not listening to yet. Successive
+    /// values of `turn` rotate through these brokers. Returns `None` if there is no such broker.
     fn take(&self, brokers: &[BrokerDescription], turn: usize) -> Option<TakenBroker> {
         let mut taken = self
             .0
@@ -204,7 +207,8 @@ mod tests {
         let down = BrokerStanding::Fenced;
         let taken = Taken::default();
         let of = |place: &Option<TakenBroker>| place.as_ref().map(|place| place.broker.clone());
-        // One lane started while the first broker was down, and the other after it came back.
+        // The first feed connection reserves its broker while broker 1 is down. The later
+        // reservations happen after broker 1 has recovered.
         let early = taken.take(&[broker(1, down), broker(2, up), broker(3, up)], 1);
         assert_eq!(of(&early).as_deref(), Some("http://b:3"));
         let three = [broker(1, up), broker(2, up), broker(3, up)];

@@ -35,7 +35,8 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 
 /// Returns a client for the API server at this address.
 pub(crate) fn api_server(address: &str) -> kube::Client {
-    // This fails only if a provider is already installed, which works equally well.
+    // Ignore the error, which only means that a TLS crypto provider is already installed. Any
+    // provider works here.
     let _ = rustls::crypto::ring::default_provider().install_default();
     kube::Client::try_from(kube::Config::new(address.parse().expect("an address")))
         .expect("a client")
@@ -113,9 +114,9 @@ pub(crate) fn cut_off() -> Context {
     }
 }
 
-/// Returns a tenancy with the tenants `n` and `other`, the pending tenant `waiting`, and the tenant
-/// `cli`, which has no namespace. The namespaces `home` and `plain` are served without being
-/// tenants.
+/// Returns a tenancy for tests. It has the tenants `n` and `other`, the pending tenant `waiting`,
+/// and the tenant `cli`, which has no namespace. The namespaces `home` and `plain` are not tenants,
+/// but the operator reconciles their objects.
 pub(crate) fn tenancy() -> Tenancy {
     let tenants = [
         ("n", Some("n.")),
@@ -157,7 +158,7 @@ pub(crate) fn subscription(name: &str, second: i64, spec: &Value) -> Subscriptio
     object
 }
 
-/// A first pass over an object.
+/// Returns the input for the first reconciliation pass over `topic`.
 pub(crate) fn job(topic: Topic) -> Job {
     Job {
         topic: Arc::new(topic),
@@ -173,7 +174,8 @@ pub(crate) fn job(topic: Topic) -> Job {
     }
 }
 
-/// An object in namespace `n`, created `second` seconds after the Unix epoch.
+/// Returns the owner entry for a `Topic` object in namespace `n` that was created `second` seconds
+/// after the Unix epoch.
 pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
     Owner {
         kind: KIND.to_owned(),
@@ -188,7 +190,8 @@ pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
     }
 }
 
-/// An uncontested claim by an object in the operator's namespace.
+/// Returns the ownership claim of an object `me` in the operator's namespace, for a topic that no
+/// other object declares.
 pub(crate) fn claim_of(me: Owner) -> Claim {
     Claim {
         me,

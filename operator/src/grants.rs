@@ -31,14 +31,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// The interval between passes when no event arrives.
+/// The interval at which all `Grant` objects are reconciled when no watch event arrives.
 const RESYNC: Duration = Duration::from_secs(30);
-/// The delay before retrying a failed pass.
+/// The delay before a failed reconciliation is retried.
 const AGAIN: Duration = Duration::from_secs(3);
-/// How long events are gathered before a pass.
+/// How long to wait for further watch events before reconciling, so that one reconciliation covers
+/// them all.
 const TOGETHER: Duration = Duration::from_millis(100);
 
-/// The status, reason and message of `Ready`.
+/// The status, reason and message of an object's `Ready` condition.
 type Verdict = (&'static str, &'static str, String);
 
 /// Applies grants to the brokers.
@@ -47,7 +48,7 @@ pub(crate) struct Grants {
     brokers: Client,
     /// The operator's namespace.
     home: String,
-    /// The watched namespaces and the operator's.
+    /// The watched namespaces, plus the operator's own namespace.
     watched: Watched,
 }
 
@@ -66,8 +67,8 @@ impl Grants {
         }
     }
 
-    /// Runs until the future is dropped. Dropping it is safe, because every pass compares the
-    /// complete state.
+    /// Keeps the brokers' grants in sync with the `Grant` objects until the future is dropped.
+    /// Dropping the future is safe, because every reconciliation compares the complete state.
     pub(crate) async fn follow(self) {
         let mut watch = Watch::<Grant>::start(&self.context.kube, &self.watched);
         let mut tenancy = self.context.tenancy.subscribe();
@@ -134,14 +135,17 @@ impl Grants {
         let is_ours = |name: &str| {
             name.starts_with(&own) || tenancy.is_enabled() && name.starts_with(OF_TENANTS)
         };
-        // Revocations come first, so that no other failure delays them.
+        // Revoke obsolete grants first, so that a failure to apply another grant cannot delay a
+        // revocation.
         for name in known
             .keys()
             .filter(|name| is_ours(name) && !declared.contains(*name))
         {
             self.revoke(name).await?;
         }
-        // One object's failure must not hold up the grants of other teams.
+        // If the status of one object cannot be written, continue with the remaining objects and
+        // return the error at the end. One object's failure must not block the grants of other
+        // teams.
         let mut result = Ok(());
         for (object, planned) in &planned {
             let name = name(object);
@@ -161,10 +165,12 @@ impl Grants {
         result
     }
 
-    /// Returns the objects, and the names of grants to leave unchanged because their objects cannot
-    /// be parsed. Only grants in the operator's namespace are left unchanged in this way. If a
-    /// tenant's grant were kept, it would stay in force without counting against the tenant's
-    /// limits.
+    /// Returns the `Grant` objects in `scope`, and the names of the grants that must be left
+    /// unchanged on the brokers because their objects cannot be parsed.
+    ///
+    /// Only grants from the operator's namespace are left unchanged. A tenant's grant is revoked if
+    /// its object cannot be parsed, because the grant would otherwise stay in force without
+    /// counting against the tenant's limits.
     async fn list(&self, scope: &Watched) -> anyhow::Result<(Vec<Grant>, BTreeSet<String>)> {
         let kube = || self.context.kube.clone();
         let apis: Vec<(Api<DeserializeGuard<Grant>>, bool)> = match scope {
@@ -178,8 +184,9 @@ impl Grants {
         let mut unreadable = BTreeSet::new();
         for (api, is_needed) in apis {
             let listed = match api.list(&ListParams::default()).await {
-                // Skip this namespace. The watch already reports the failure, and the namespace's
-                // Grants would not be applied anyway, but only get a status.
+                // Skip a namespace that cannot be listed, unless it is the operator's own. The
+                // watch already reports the failure. No grant is lost, because the Grants of such a
+                // namespace only get a status and are never applied.
                 Err(_) if !is_needed => continue,
                 listed => listed.context("list grants")?,
             };
@@ -264,10 +271,10 @@ impl Grants {
         let before = object.status.clone().unwrap_or_default();
         let generation = object.metadata.generation;
         let namespace = object.namespace().unwrap_or_default();
-        // Avoid overwriting the status of an ignored object, because the operator of another Helm
-        // release may have written it. The exception is a grant that this operator had applied: the
-        // brokers still know it, or its status lists the full topic or group names of a tenant's
-        // grant.
+        // Do not overwrite the status of a `Grant` that this operator ignores, because the operator
+        // of another Helm release may have written that status. The exception is a grant that this
+        // operator applied earlier. There are two signs of that: the brokers still have the grant,
+        // or the status lists full topic or group names, as it does for a tenant's grant.
         let was_ours = was_known || !before.topics.is_empty() || !before.groups.is_empty();
         let is_settled = before
             .conditions
@@ -302,15 +309,16 @@ impl Grants {
         }
         let api: Api<Grant> = Api::namespaced(self.context.kube.clone(), &namespace);
         match apply_status_if_unchanged(&api, &object.metadata, &status).await {
-            // The object was deleted or changed meanwhile, which triggers another pass.
+            // The object was deleted or changed after it was read. That change triggers another
+            // reconciliation, so the error can be ignored.
             Err(kube::Error::Api(refusal)) if [404, 409].contains(&refusal.code) => Ok(()),
             written => written.map(drop).context("write a grant's status"),
         }
     }
 }
 
-/// Returns the final status for a grant that was in force and that no operator will manage any
-/// more.
+/// Returns the last status to write to a `Grant` when the operator stops managing it for good.
+/// Returns `None` if the grant was not in force.
 pub(crate) fn farewell(object: &Grant, now: Timestamp) -> Option<GrantStatus> {
     let before = object
         .status

@@ -15,8 +15,8 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// An active loop without an iteration for this long is stuck. Even when idle, it iterates every
-/// second.
+/// The reconcile loop of the active operator is considered stuck if it has not iterated for this
+/// long. A healthy loop iterates every second, even when it is idle.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// The state from which probes and metrics are served.

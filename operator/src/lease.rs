@@ -1,21 +1,23 @@
 //! Leader election: only the operator that holds the Lease is active.
 //!
-//! The holder renews the Lease several times per lease duration. It stops by itself if it could not
-//! renew for [`RENEW_SHARE`] thirds of the duration. Another operator takes the Lease only after
-//! seeing it unchanged for the whole duration, measured on its own clock. By then the holder has
-//! stopped, regardless of clock skew. Each write is conditional on the version that was read, so if
-//! two operators take the Lease at once, one fails.
+//! The holder renews the Lease several times per lease duration. The holder stops by itself if it
+//! could not renew for [`RENEW_SHARE`] thirds of the duration. Another operator takes the Lease
+//! only after seeing it unchanged for the whole duration, measured on its own clock. By then the
+//! holder has stopped, regardless of clock skew. Each write is conditional on the version that was
+//! read, so if two operators try to take the Lease at once, one of them fails.
 //!
 //! The Lease also reveals when the API server's database was restored from a backup, because the
 //! Lease then has an older version or is missing. The holder starts over in that case, since its
 //! cached objects and watch positions are no longer valid.
 //!
-//! The `release` command removes all finalizers before the operator is uninstalled. It takes the
-//! Lease to *hold off* the running operators, which means to keep them inactive. The command never
-//! renews the Lease. It does not release the Lease on exit either, because the operator that is
-//! being removed would become active again. Instead, it records the service account of the
-//! operators that it holds off. An operator with a different account belongs to a later
-//! installation, and may take the Lease immediately.
+//! The `release` command removes all finalizers before the operator is uninstalled. The command
+//! takes the Lease to *hold off* the running operators, which means to keep them inactive. It never
+//! renews the Lease. It also keeps the Lease when it exits, because otherwise the operator that is
+//! being uninstalled would become active again.
+//!
+//! A later installation should not have to wait for that Lease to expire. The command therefore
+//! records in the Lease the service account of the operators that it holds off. An operator with a
+//! different account belongs to a later installation, and may take the Lease immediately.
 
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -35,7 +37,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The suffix of the holder name with which the `release` command takes the Lease to keep operators
 /// inactive.
 const HOLD_OFF_SUFFIX: &str = "-release";
-/// The annotation with the service account UID of the operators that are held off.
+/// The Lease annotation that the `release` command writes. It holds the service account UID of the
+/// operators that the command keeps inactive.
 const HELD_OFF_ACCOUNT: &str = "pubsub.dev/held-off-account";
 
 /// Returns the holder name with which the `release` command takes the Lease. It differs from the
@@ -96,9 +99,9 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
         {
             return Decision::Take;
         }
-        // The `release` command writes the Lease only once, so an operator that started later can
-        // measure the elapsed time from that write's timestamp. A clock skew of a few seconds is
-        // harmless here.
+        // The `release` command holds this Lease and never renews it. Measure the elapsed time from
+        // the Lease's timestamp, so that an operator that started later does not wait for the full
+        // duration. A clock skew of a few seconds is harmless here.
         let written = spec
             .renew_time
             .map(|time| observation.now.duration_since(time.0));
@@ -114,8 +117,9 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
     }
 }
 
-/// Returns the UID of this process's account at the API server. A service account gets a new UID
-/// when it is deleted and recreated. A human user has none.
+/// Returns the UID of the account under which this process authenticates to the API server. A
+/// service account gets a new UID when it is deleted and recreated. Returns `None` for a human
+/// user, who has no UID.
 async fn account(client: kube::Client) -> Result<Option<String>, LeaseError> {
     let api: Api<SelfSubjectReview> = Api::all(client);
     let params = PostParams::default();
@@ -137,8 +141,8 @@ enum LeaseError {
     Timeout,
 }
 
-/// Returns whether the Lease that was read is missing or older than the one that was written
-/// earlier.
+/// Returns whether the Lease `found` on the API server is missing, or has an older version than the
+/// Lease that this operator has `written`.
 fn is_older(found: Option<&Lease>, written: &Lease) -> bool {
     let version = |lease: &Lease| {
         lease
@@ -170,7 +174,8 @@ pub struct LeaseLock {
     seen: Option<(String, Instant)>,
     /// The Lease as this operator wrote it, and when that request began.
     held: Option<(Lease, Instant)>,
-    /// The service account UID of the operators that this process holds off, if any.
+    /// If this process has taken the Lease to keep running operators inactive, the service account
+    /// UID of those operators.
     held_off: Option<String>,
 }
 
@@ -225,15 +230,16 @@ impl LeaseLock {
         }
     }
 
-    /// Takes the Lease from its current holder for `duration`, and holds off the operators that use
-    /// this process's account.
+    /// Takes the Lease from its current holder for `duration`. During that time, operators that use
+    /// the same service account as this process stay inactive.
     ///
     /// # Errors
     /// Fails if the API server rejects a request or does not respond.
     pub async fn seize(&mut self, duration: Duration) -> anyhow::Result<()> {
         self.duration = duration;
-        // If the account is unknown, the only consequence is that operators of a later installation
-        // wait too.
+        // Record this process's service account, so that the operators of a later installation,
+        // which have a different account, can take the Lease immediately. If the account cannot be
+        // determined, those operators just wait for the Lease to expire.
         self.held_off = self.account().await;
         let current = self.read().await?;
         self.write(current.as_ref(), &self.identity.clone(), duration)
@@ -330,8 +336,8 @@ impl LeaseLock {
             },
         );
         let annotations = metadata.annotations.get_or_insert_default();
-        // Remove any annotation left by an earlier holder, because it names the operators that the
-        // earlier holder was holding off.
+        // Remove the annotation that an earlier holder may have left. It names the operators that
+        // the earlier holder kept inactive, and does not apply to the new holder.
         annotations.remove(HELD_OFF_ACCOUNT);
         annotations.extend(
             self.held_off
@@ -397,7 +403,8 @@ impl LeaseLock {
         if !is_status(&error, 409) && !is_status(&error, 404) {
             return Err(None);
         }
-        // The version changed. Another process either took the Lease or only modified it.
+        // The write failed because the Lease has changed or is missing. Read it again to find out
+        // whether another process has taken the Lease or has only modified it.
         let current = self.read().await.map_err(|_| None)?;
         let holder = current
             .as_ref()
@@ -473,7 +480,8 @@ mod tests {
             (held_by("other", -1), 0, Decision::Take),
         ];
         for (lease, unchanged_for, decision) in cases {
-            // The holder's clock may be far behind, so its renewal time is ignored.
+            // `now` is long after the Lease's renewal time. `decide` must ignore that time, because
+            // the holder's clock may be far behind.
             let observation = Observation {
                 me: "me",
                 account: None,
@@ -499,7 +507,8 @@ mod tests {
             lease
         };
         let cases = [
-            // The operator that is being removed.
+            // The observer has the service account that the Lease names, so it is the operator that
+            // is being uninstalled.
             (
                 of(Some("old")),
                 Some("old"),
@@ -508,7 +517,8 @@ mod tests {
             ),
             (of(Some("old")), Some("old"), 1_120, Decision::Take),
             (of(Some("old")), Some("new"), 1_010, Decision::Take),
-            // If an account is unknown, this may be the operator that is being removed.
+            // The observer's account or the account in the Lease is unknown. The observer must
+            // wait, because it may be the operator that is being uninstalled.
             (of(Some("old")), None, 1_010, Decision::Wait(seconds(110))),
             (of(None), Some("new"), 1_010, Decision::Wait(seconds(110))),
             // The observer's clock is behind the time at which the Lease was written.

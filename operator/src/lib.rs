@@ -1,9 +1,10 @@
 //! The Kubernetes operator. It turns `Topic` resources into topics on the brokers, and reports
 //! their status. Separate tasks apply `Grant`, `Subscription` and `Tenant` resources.
 //!
-//! [`controller`] schedules the passes, and [`mod@reconcile`] observes and acts. Two pure
-//! functions, [`plan`] and [`status`], decide what to change and what to report. The brokers' state
-//! never changes an object's spec.
+//! A *pass* is one reconciliation of one object. [`controller`] schedules the passes. In each pass,
+//! [`mod@reconcile`] reads the brokers' state and applies changes. Two pure functions, [`plan`] and
+//! [`status`], decide what to change and what to report. The brokers' state never changes an
+//! object's spec.
 
 mod accounts;
 pub mod brokers;
@@ -118,9 +119,11 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cancels `stop` when standard input closes, which happens whenever the parent process exits, even
-/// if it is killed. The wait runs on a dedicated thread, because a read from a terminal cannot be
-/// interrupted and would block the runtime's shutdown.
+/// Cancels `stop` when standard input closes. Standard input closes whenever the parent process
+/// exits, even if the parent is killed.
+///
+/// A dedicated thread reads standard input, because a read from a terminal cannot be interrupted
+/// and would block the runtime's shutdown.
 fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     let wait = move || {
         // Both end of input and a read error mean that the parent is gone.
@@ -136,7 +139,8 @@ fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
 
 /// Creates a client for the API server from the kubeconfig or the in-cluster configuration.
 async fn kubernetes() -> anyhow::Result<kube::Client> {
-    // This fails only if a provider is already installed, which works equally well.
+    // Ignore the error, which only means that a TLS crypto provider is already installed. Any
+    // provider works here.
     let _ = rustls::crypto::ring::default_provider().install_default();
     kube::Client::try_default()
         .await

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Replaces musl's allocator, which serializes all threads.
+/// The mimalloc allocator replaces musl's allocator, which lets only one thread allocate at a time.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

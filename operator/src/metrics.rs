@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// The label for how a pass ended.
+/// The metric label for the outcome of a reconciliation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OutcomeLabel {
     /// The reason of the `Programmed` condition.
@@ -38,11 +38,11 @@ pub struct CauseLabel {
 /// The operator's metrics.
 pub struct Metrics {
     registry: Registry,
-    /// Passes over an object, by how they ended.
+    /// The number of reconciliations, by outcome.
     pub reconciles: Family<OutcomeLabel, Counter>,
-    /// Passes that could not be finished, by the component that failed.
+    /// The number of reconciliations that could not be finished, by the component that failed.
     pub errors: Family<SourceLabel, Counter>,
-    /// Objects that are due and wait for their turn.
+    /// The number of objects that are due for reconciliation and are waiting in the queue.
     pub queue_depth: Gauge,
     /// The time from first seeing a spec until its object was ready.
     pub ready_seconds: Histogram,
@@ -177,7 +177,8 @@ impl Metrics {
         }
     }
 
-    /// Resets the gauges of scaling, when this operator does not manage the brokers.
+    /// Resets the gauges about scaling the brokers. Called when this operator does not manage the
+    /// brokers.
     pub fn forget_scaling(&self) {
         for gauge in [
             &self.brokers_wanted,
@@ -188,7 +189,7 @@ impl Metrics {
         }
     }
 
-    /// Returns everything in Prometheus' text format.
+    /// Returns all metrics in Prometheus' text format.
     pub fn render(&self) -> String {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)

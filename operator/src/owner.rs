@@ -8,8 +8,8 @@ use std::fmt;
 
 /// The `kind` of an owner that is a `Topic` object.
 pub const KIND: &str = "Topic";
-/// The `kind` of an owner that is a namespace. No object owns such a topic, and only an object in
-/// that namespace may adopt it.
+/// The `kind` that is stored as a topic's owner when the topic is only assigned to a namespace. No
+/// `Topic` object owns such a topic, and only an object in that namespace may adopt it.
 pub const NAMESPACE_KIND: &str = "Namespace";
 
 /// The object that owns a topic, as stored on the brokers.
@@ -23,9 +23,9 @@ pub struct Owner {
     pub name: String,
     /// The object's UID.
     pub uid: String,
-    /// Generation of the spec that was written last.
+    /// The generation of the object's spec that was last applied to the topic.
     pub generation: i64,
-    /// When the object was created, RFC 3339.
+    /// When the object was created, in RFC 3339 format.
     pub created: String,
     /// Another namespace that may adopt the topic once the object is gone.
     #[serde(
@@ -51,7 +51,8 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    /// Reads the owner that brokers store; `None` if it is neither a `Topic` nor a namespace.
+    /// Reads the assignment from a topic's owner as stored on the brokers. Returns `None` if that
+    /// owner is neither a `Topic` object nor a namespace.
     pub fn read(stored: &Value) -> Option<Self> {
         let known = stored["kind"] == KIND || stored["kind"] == NAMESPACE_KIND;
         serde_json::from_value(stored.clone())
@@ -66,7 +67,8 @@ impl Assignment {
 }
 
 impl Owner {
-    /// Returns an object as an owner, or `None` if the API server has not stored the object yet.
+    /// Returns the owner entry that identifies `topic`, or `None` if the API server has not stored
+    /// that object yet.
     pub fn of(topic: &Topic) -> Option<Self> {
         let metadata = &topic.metadata;
         Some(Self {
@@ -88,14 +90,16 @@ impl Owner {
         }
     }
 
-    /// Returns the owner to store when this object releases its topic, which assigns the topic to
-    /// the object's namespace. Returns `None` if that namespace is `home` and no transfer is
-    /// allowed, because topics without an owner already belong to `home`, the operator's namespace.
+    /// Returns the value to store as the topic's owner when this object releases the topic. The
+    /// value assigns the topic to the object's namespace.
+    ///
+    /// Returns `None` if the object is in the operator's namespace `home` and allows no transfer.
+    /// No value is needed then, because a topic without an owner already belongs to `home`.
     pub fn left_behind(&self, home: &str) -> Option<Value> {
         let mut stored = json!(self.assignment());
         stored["kind"] = NAMESPACE_KIND.into();
-        // Keep the UID, because the brokers let an owner replace the stored owner only with a value
-        // that has the same UID.
+        // Include this object's UID. The brokers accept a new owner value from the current owner
+        // only if the UID stays the same.
         stored["uid"] = self.uid.clone().into();
         (self.namespace != home || self.transfer_to.is_some()).then_some(stored)
     }
@@ -112,9 +116,9 @@ impl Owner {
         serde_json::to_value(self).expect("plain fields always serialise")
     }
 
-    /// Returns whether this object has priority over another that declares the same topic. The
-    /// older object wins. Creation times are whole seconds, so a tie goes to `holder`, the UID of
-    /// the topic's current owner.
+    /// Returns whether this object has priority over another object that declares the same topic.
+    /// The older object wins. Creation times are whole seconds, so ties are possible. In a tie, the
+    /// topic's current owner wins. `holder` is the UID of that owner.
     pub fn goes_before(&self, other: &Self, holder: Option<&str>) -> bool {
         let place = |owner: &Self| {
             let created = owner.created.parse::<jiff::Timestamp>().ok();
@@ -124,7 +128,7 @@ impl Owner {
             )
         };
         match (place(self), place(other)) {
-            // An owner without a readable time of creation can't claim to be the older one.
+            // An object whose creation time cannot be parsed never counts as the older object.
             ((None, _), (Some(_), _)) => false,
             ((Some(_), _), (None, _)) => true,
             (one, other) => one < other,

@@ -1,10 +1,10 @@
 //! Plans the changes that make the brokers match an object's spec, as a pure function of the spec
 //! and the brokers' state.
 //!
-//! A topic is changed only for the object that owns it. The brokers store the owner and the last
-//! applied generation of its spec atomically with the settings. If that generation is current and a
-//! setting still differs, the topic was changed outside the operator, and the difference is
-//! corrected as drift.
+//! A topic is changed only for the object that owns it. Together with the topic's settings, the
+//! brokers atomically store the owner and the last applied generation of the owner's spec. If a
+//! setting differs from the spec although the stored generation is current, the topic was changed
+//! outside the operator. Such a difference is called drift, and is corrected.
 
 pub mod desired;
 pub mod namespaces;
@@ -23,17 +23,19 @@ pub struct Observed {
     pub topic: Option<TopicDescription>,
     /// The registered brokers.
     pub brokers: Vec<BrokerDescription>,
-    /// Whether a controller is known. Without one, a broker reports its last known state, and all
-    /// other brokers may be down by now.
+    /// Whether the responding broker knows of a controller. If it does not, it only reports its
+    /// last known state, and all other brokers may have gone down since then.
     pub controller: bool,
     /// The cluster's id, if the brokers report it.
     pub cluster_id: Option<String>,
 }
 
 impl Observed {
-    /// Returns how many brokers can accept a replica. A broker that is down counts for a new topic,
-    /// because it gets its replicas when it returns. It does not count when replicas are added to
-    /// an existing topic, because that change would stall until the broker returns.
+    /// Returns how many brokers can accept a replica.
+    ///
+    /// For a new topic, a broker that is down counts too, because it receives its replicas when it
+    /// comes back. When replicas are added to an existing topic, such a broker does not count,
+    /// because the change would stall until the broker comes back.
     fn brokers_available(&self, is_new: bool) -> u32 {
         let accepts = |broker: &&BrokerDescription| match broker.state {
             BrokerStanding::Active => true,
@@ -57,21 +59,23 @@ pub struct Claim {
     pub me: Owner,
     /// The oldest other object in the same namespace that declares a topic of this name.
     pub rival: Option<Owner>,
-    /// The oldest object in another watched namespace that declares a topic of this name. Its age
-    /// gives it priority only if the topic does not exist yet.
+    /// The oldest object in another watched namespace that declares a topic of this name. Being
+    /// older than `me` gives that object priority only if the topic does not exist yet.
     pub foreign_rival: Option<Owner>,
-    /// Whether the stored owner belongs to a watched namespace but no longer exists.
+    /// Whether the object that the brokers store as the topic's owner is known to have been
+    /// deleted. This is known only for objects in watched namespaces.
     pub owner_is_gone: bool,
-    /// The topic's [companion](namespaces::companion), if it exists. Not needed once the object
-    /// owns the topic.
+    /// The topic's [companion](namespaces::companion), if it exists. A topic and its dead-letter
+    /// topic are each other's companion. This field is not needed once the object owns the topic.
     pub companion: Option<TopicDescription>,
     /// Whether the object's namespace may adopt topics that belong to no namespace.
     pub may_adopt_unmanaged: bool,
-    /// Whether the topic has the prefix of the namespace's tenant.
+    /// Whether the object's namespace is a tenant and the topic's name starts with that tenant's
+    /// prefix.
     pub has_own_prefix: bool,
 }
 
-/// Why an object can't have its topic; becomes the reason of `Accepted`.
+/// Why an object's topic is refused. This becomes the reason of the object's `Accepted` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
     /// Another object owns the topic or has priority over this one.
@@ -84,14 +88,15 @@ pub enum Objection {
     NotATenant,
 }
 
-/// Why nothing can be done for now; becomes the reason of `Programmed`.
+/// Why a topic cannot be created or changed at the moment. This becomes the reason of the object's
+/// `Programmed` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// Fewer brokers are active than replicas are wanted.
     InsufficientBrokers,
     /// The change would require discarding records.
     RejectedByBroker,
-    /// It would exceed a quota of the tenant.
+    /// The change would exceed a quota of the tenant.
     QuotaExceeded,
 }
 
@@ -100,11 +105,11 @@ pub enum Obstacle {
 pub enum Why {
     /// The spec has changed since it was last applied.
     Updated,
-    /// The topic was changed by someone else.
+    /// The topic was changed outside the operator.
     Drifted,
     /// The topic had no owner, or its owner no longer exists.
     Adopted,
-    /// A younger object owned it.
+    /// The topic was owned by a younger object, and this older object takes it over.
     TakenOver,
 }
 
@@ -120,7 +125,7 @@ pub struct Change {
     pub differences: Vec<Difference>,
 }
 
-/// What to do.
+/// The action that the operator should take for one `Topic` object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plan {
     /// The topic already matches the spec.
@@ -258,8 +263,9 @@ impl Planner<'_> {
             return self.change(topic, Why::TakenOver, true);
         }
 
-        // The owner is an older object that another operator manages. If this operator managed it,
-        // the check of `claim.rival` in `plan` would have refused already.
+        // The topic's owner is an older object, so this object is refused. Another operator must be
+        // managing that owner. Otherwise the owner would be `claim.rival`, and `plan` would already
+        // have refused this object.
         refuse(Objection::NameConflict, conflict(name, &owner, false))
     }
 
@@ -272,8 +278,9 @@ impl Planner<'_> {
         };
 
         match self.change(topic, why, false) {
-            // Pausing the object creates a new generation without changing any setting. That
-            // generation is stored on the brokers only when the object is resumed.
+            // Pausing the object creates a new generation of its spec without changing any topic
+            // setting. Do not send that generation to the brokers. The stored generation is updated
+            // when the object is resumed.
             Plan::Alter(change) if self.spec.paused && change.differences.is_empty() => {
                 Plan::Nothing
             }
@@ -309,7 +316,9 @@ impl Planner<'_> {
 
     /// Plans the request that corrects the topic's settings and stores this object as its owner.
     fn change(&self, topic: &TopicDescription, why: Why, take_ownership: bool) -> Plan {
-        // A new owner or generation must be stored even if no setting differs. Drift has neither.
+        // If no setting differs, a change is needed only to store a new owner or a new generation.
+        // With `Why::Drifted`, the owner and generation are already current, so there is nothing to
+        // do.
         let differences = self.desired.differences(topic);
         if differences.is_empty() && why == Why::Drifted {
             return Plan::Nothing;
@@ -340,8 +349,9 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the message for a name conflict. `ours` is whether this operator also manages the other
-/// object. Only in that case are the records kept for this object when the other object is deleted.
+/// Returns the message for an object whose topic belongs to the `other` object. `ours` is whether
+/// this operator also manages `other`. If it does, the topic's records are kept for the refused
+/// object when `other` is deleted. If it does not, they may be deleted with `other`.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
         "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
@@ -353,9 +363,9 @@ fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     )
 }
 
-/// Returns whether the stored owner has the same namespace and name as this object. Two such
-/// objects cannot coexist, so the owner is an earlier object that was deleted and recreated as this
-/// one.
+/// Returns whether the stored owner has the same namespace and name as the object `me`. Two objects
+/// cannot have the same namespace and name at the same time, so the stored owner must have been
+/// deleted and then recreated as `me`.
 fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }
@@ -394,8 +404,8 @@ fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
     Desired::of(spec)
 }
 
-/// Returns a message if the spec wants more replicas than there are brokers. A topic that already
-/// has that many replicas passes.
+/// Returns an error message if the spec asks for more replicas than there are available brokers.
+/// Returns `None` if the topic already has that many replicas, regardless of the number of brokers.
 fn too_few(
     desired: &Desired,
     topic: Option<&TopicDescription>,

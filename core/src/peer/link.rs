@@ -31,23 +31,25 @@ pub enum Kind {
     /// A [`crate::group::GroupRequest`] for the coordinator. The response is a `Result` of
     /// [`crate::group::GroupReply`].
     Group = 4,
-    /// A list of partitions. The response has the [`crate::peer::messages::PartitionEnds`] of those
-    /// that the receiver leads.
+    /// A request that lists partitions. The response has the
+    /// [`crate::peer::messages::PartitionEnds`] of each listed partition that the receiving broker
+    /// leads.
     Ends = 5,
     // Release 0.2.0 used the numbers 6 and 7.
     /// A [`crate::group::work::Peek`], which scans the records of a work queue. The response is an
     /// `Option` of [`crate::group::work::Found`].
     Look = 8,
-    /// A request that names a partition of the internal topic for delayed records, that partition's
-    /// leader epoch, and a target topic. The response is an `Option` of the number of delayed
-    /// publishes that the partition holds for the target topic.
+    /// Asks how many delayed publishes for a target topic are waiting in one partition of the
+    /// internal topic for delayed records. The request names that partition, its leader epoch and
+    /// the target topic. The response is an `Option` of the count.
     Delayed = 9,
     /// A [`crate::peer::Request`].
     Rpc = 10,
 }
 
 impl Kind {
-    /// The newest kind. Every release with links supports the kinds up to [`Kind::Ping`].
+    /// The most recently added request kind. Older releases may not support it, but every release
+    /// that has links supports the kinds up to [`Kind::Ping`].
     pub const NEWEST: Self = Self::Rpc;
 }
 
@@ -129,7 +131,7 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     }))
 }
 
-/// Encodes a head as length-prefixed JSON, to be sent before the body.
+/// Encodes `head`, the part of a message that precedes its body, as length-prefixed JSON.
 pub fn write_head(head: &impl Serialize) -> Bytes {
     let text = serde_json::to_vec(head).expect("names and texts");
     let mut written = BytesMut::with_capacity(4 + text.len());
@@ -174,7 +176,8 @@ impl AppendRequest {
             Acks::Leader => 1,
             Acks::None => 2,
         });
-        // `u64::MAX` can mean "any end", because no log ever reaches that offset.
+        // Encode "no expected offset" as `u64::MAX`. This is unambiguous, because no log ever
+        // reaches that offset.
         head.put_u64_le(
             self.expected_offset
                 .map_or(ANY_END, |end| end.min(ANY_END - 1)),

@@ -19,7 +19,8 @@ pub struct PeerHeader {
     pub from: BrokerId,
     /// The sender's volume.
     pub from_storage: StorageId,
-    /// The intended receiver. It is checked because another broker may have reused the address.
+    /// The intended receiver. The receiving broker checks this id, because it may have taken over
+    /// the address of the broker that the sender wanted to reach.
     pub to: BrokerId,
     /// Version of the messages ([`crate::limits::PROTO`]).
     pub proto: u16,
@@ -28,7 +29,7 @@ pub struct PeerHeader {
 /// Why a request between brokers reached the wrong receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misdirected {
-    /// The request was meant for another broker, whose address was reused.
+    /// The request was meant for another broker that used to have this broker's address.
     OtherBroker,
     /// The sender belongs to another cluster.
     OtherCluster,
@@ -61,8 +62,11 @@ pub struct MessageBundle {
 }
 
 impl MessageBundle {
-    /// Serializes the request body. The body may hold megabytes of metadata, so this function is in
-    /// this crate, which is compiled with optimizations for tests too.
+    /// Serializes the request body.
+    ///
+    /// The body may hold megabytes of metadata, which unoptimized code serializes slowly. This
+    /// function is therefore defined in this crate, which is compiled with optimizations even in
+    /// test builds.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("messages are plain data")
     }
@@ -104,8 +108,9 @@ pub enum ImageBody {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Message {
-    /// Candidate to all voters: asks which voters are reachable, and whether any of them hears from
-    /// a controller. This is Bully's ELECTION, used as a pre-vote.
+    /// Candidate to all voters: finds out which voters are reachable, and whether any voter has
+    /// recently heard from a controller. This is the ELECTION message of the Bully algorithm. It
+    /// serves as a pre-vote, before the candidate claims a new epoch.
     Election {
         /// Echoed in the response.
         round: u64,
@@ -115,7 +120,7 @@ pub enum Message {
         accepted: At,
     },
     /// Voter to candidate: the response to ELECTION. If the voter has a higher id than the
-    /// candidate and sets `can_lead`, this is Bully's "I take over".
+    /// candidate and sets `can_lead`, the voter takes over the election, as in the Bully algorithm.
     Ok {
         /// The round of the ELECTION.
         round: u64,
@@ -132,7 +137,7 @@ pub enum Message {
         cluster_id: Option<ClusterId>,
         /// The voter's volume.
         storage_id: StorageId,
-        /// The voter's process.
+        /// Identifies the current start of the voter's process.
         start: Start,
         /// The founding voters that the voter was configured with.
         genesis: Option<Vec<BrokerId>>,
@@ -143,17 +148,20 @@ pub enum Message {
         epoch: ControllerEpoch,
         /// The candidate's accepted image.
         accepted: At,
-        /// Identifies the start of the candidate's process. If it is earlier than the last start
-        /// that the voter knows of, the candidate's volume was rolled back.
+        /// Identifies the current start of the candidate's process. If the voter knows of a later
+        /// start, the candidate's volume must have been rolled back to an older copy.
         start: Start,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The last start of the voter's process that the candidate knows of. If the voter's
-        /// current start is neither this one nor a later one, the voter's volume was rolled back.
+        /// The most recent start of the voter's process that the candidate knows of. The voter's
+        /// current start must be the same or later. Otherwise the voter's volume was rolled back to
+        /// an older copy.
         expect_start: Option<Start>,
-        /// Whether the current controller requested this claim, in which case leases are ignored.
+        /// Whether the current controller asked the candidate to take over. If so, voters do not
+        /// wait for that controller's lease to expire.
         handover: bool,
-        /// For the first epoch of a cluster: the full list of founders.
+        /// The full list of founding voters. It is set only when the candidate claims the first
+        /// epoch of a new cluster.
         genesis: Option<Vec<BrokerId>>,
     },
     /// Voter to candidate: the response to CLAIM, sent after the promise is synced (E2).
@@ -164,16 +172,17 @@ pub enum Message {
         granted: bool,
         /// The voter's accepted image.
         accepted: At,
-        /// The image itself, if it is fresher than the candidate's.
+        /// The voter's accepted image, included only if it is newer than the candidate's image.
         image: Option<Arc<Image>>,
-        /// The candidate's volume. The promise is not valid for another volume with the same broker
-        /// id.
+        /// The candidate's volume. The promise applies only to this volume, so a broker that has
+        /// the same id but a different volume cannot use the promise.
         to_storage: StorageId,
         /// The voter's volume.
         storage_id: StorageId,
     },
-    /// Controller to all brokers: announces the new controller once it has committed its first
-    /// image, which is called the barrier. This is only a hint.
+    /// Controller to all brokers: announces a new controller. The controller sends this message
+    /// after it has committed its first image, which is called the barrier. The message is only a
+    /// hint.
     Coordinator {
         /// The controller's epoch.
         epoch: ControllerEpoch,
@@ -192,15 +201,16 @@ pub enum Message {
         body: ImageBody,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The last start of the voter's process that the controller knows of. If the voter's
-        /// current start is neither this one nor a later one, the voter's volume was rolled back.
+        /// The most recent start of the voter's process that the controller knows of. The voter's
+        /// current start must be the same or later. Otherwise the voter's volume was rolled back to
+        /// an older copy.
         expect_start: Option<Start>,
     },
-    /// Voter to controller: the image is synced.
+    /// Voter to controller: the voter has accepted the proposed image and synced it to disk.
     Accepted {
         /// The epoch of the ACCEPT.
         epoch: ControllerEpoch,
-        /// The image position from the ACCEPT.
+        /// The position of the image that the ACCEPT message proposed.
         at: At,
         /// The voter's volume. A response from a replaced volume does not count.
         storage_id: StorageId,
@@ -210,7 +220,7 @@ pub enum Message {
     NeedFull {
         /// The epoch of the ACCEPT.
         epoch: ControllerEpoch,
-        /// The image position from the ACCEPT.
+        /// The position of the image that the ACCEPT message proposed.
         at: At,
     },
     /// The response to a message with a stale epoch.
@@ -242,7 +252,8 @@ pub enum Message {
         applied: At,
         /// Whether the sender could become controller.
         can_lead: bool,
-        /// Whether the sender is shutting down and wants its leaderships moved.
+        /// Whether the sender is shutting down and wants other brokers to take over the partitions
+        /// that it leads.
         stopping: bool,
         /// Whether the sender's storage accepts writes.
         storage_ok: bool,
@@ -251,7 +262,7 @@ pub enum Message {
         #[serde(default)]
         needs_level: u16,
     },
-    /// Controller to a broker that lags: a committed image.
+    /// Controller to a broker whose image is out of date: delivers a committed image.
     Committed {
         /// The controller's epoch.
         epoch: ControllerEpoch,
@@ -262,15 +273,16 @@ pub enum Message {
         /// The image's contents.
         body: ImageBody,
     },
-    /// Current controller to the voter chosen as its successor: send CLAIM now.
+    /// Current controller to the voter chosen as its successor: requests that the voter send CLAIM
+    /// immediately, in order to become the controller.
     Handover {
         /// The current controller's epoch.
         epoch: ControllerEpoch,
     },
-    /// Broker to controller: admit this process.
+    /// Broker to controller: requests that this broker process be registered in the cluster.
     Register(Registration),
-    /// Rejects the registration of a process whose broker id is in use by a newer process, or that
-    /// runs on a rolled-back volume.
+    /// Rejects the registration of a broker process. Either a newer process is using the same
+    /// broker id, or the rejected process runs on a volume that was rolled back to an older copy.
     RegisterRefused {
         /// The refused process.
         run_id: RunId,
@@ -314,7 +326,7 @@ pub struct Pause {
     pub epoch: ControllerEpoch,
     /// Identifies the request within that epoch.
     pub sequence: u64,
-    /// The partitions, each with the leader epoch that is to end.
+    /// The partitions to pause, each with the epoch of the leader that is about to be replaced.
     pub partitions: Vec<(TopicPartition, LeaderEpoch)>,
 }
 
@@ -325,13 +337,13 @@ pub struct Registration {
     pub id: BrokerId,
     /// The broker's volume.
     pub storage_id: StorageId,
-    /// Counts process starts on that volume.
+    /// The number of times that a broker process has started on this volume.
     pub boot: u64,
-    /// This process.
+    /// Identifies the process that registers.
     pub run_id: RunId,
-    /// Base URL of its client listener.
+    /// The base URL of the broker's client listener.
     pub api_base: String,
-    /// Base URL of its peer listener.
+    /// The base URL of the broker's peer listener.
     pub peer_base: String,
     /// Failure domain.
     pub zone: Option<String>,
@@ -353,8 +365,8 @@ impl Registration {
     }
 }
 
-/// A leader's request to change the in-sync replicas of one partition. Everything in it must match
-/// the image.
+/// A leader's request to change the in-sync replicas of one partition. The controller accepts the
+/// request only if the leader and all the epochs in it match the current image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterIsr {
     /// The partition whose ISR is to change.
@@ -375,10 +387,10 @@ pub struct AlterIsr {
 /// Leader to follower: batches to append. An item without batches only reports the high watermark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicateRequest {
-    /// The sender's registration.
+    /// The broker epoch under which the sender is registered.
     pub from_epoch: BrokerEpoch,
-    /// The receiver's registration as known to the sender. The receiver rejects the request if it
-    /// differs.
+    /// The receiver's broker epoch, as known to the sender. The receiver rejects the request if it
+    /// is registered under a different epoch.
     pub to_epoch: BrokerEpoch,
     /// One item per partition.
     pub items: Vec<ReplicateItem>,
@@ -406,7 +418,7 @@ pub struct ReplicateItem {
 /// Follower to leader: the response to a replication request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateReply {
-    /// The follower's registration.
+    /// The broker epoch under which the follower is registered.
     pub broker_epoch: BrokerEpoch,
     /// One outcome per item, in request order.
     pub outcomes: Vec<ReplicateOutcome>,
@@ -435,8 +447,8 @@ pub enum ReplicateOutcome {
         /// The newer leader's epoch.
         leader_epoch: LeaderEpoch,
     },
-    /// The follower's image does not, or not yet, assign this replica to the follower, or the
-    /// request names another registration of the follower.
+    /// The follower cannot accept the item. Either the follower's image does not (yet) list it as a
+    /// replica of the partition, or the request has the wrong broker epoch for the follower.
     Unknown,
     /// The follower's disk is full.
     Full,
@@ -451,9 +463,9 @@ pub struct PartitionEnds {
     pub leader_epoch: LeaderEpoch,
     /// The first retained offset.
     pub log_start: Offset,
-    /// Records below it are committed.
+    /// Records below this offset are committed.
     pub high_watermark: Offset,
-    /// Records below it may have been acknowledged.
+    /// Records below this offset may have been acknowledged to their publishers.
     pub acked_end: Offset,
 }
 

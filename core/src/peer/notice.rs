@@ -22,8 +22,10 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Serializes the request body. The body can be large, so this function is in this crate, which
-    /// is compiled with optimizations for tests too.
+    /// Serializes the request body.
+    ///
+    /// The body can be large, and unoptimized code serializes it slowly. This function is therefore
+    /// defined in this crate, which is compiled with optimizations even in test builds.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("notices are plain data")
     }
@@ -41,38 +43,43 @@ impl Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Notice {
-    /// For the health monitor.
+    /// A report for the receiver's health monitor.
     Report(Report),
-    /// For the replicas.
+    /// A log comparison message for the receiver's partition replicas.
     Compare(Compare),
-    /// For the controller. Other voters ignore it.
+    /// Reports to the controller that the sender refuses to lead some partitions. A voter that is
+    /// not the controller ignores this notice.
     Decline(Vec<Decline>),
 }
 
-/// The messages with which a restarted replica checks its log before it leads.
+/// The messages that a restarted replica uses to compare its log with the logs of the other
+/// replicas before it starts to lead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compare {
-    /// The sender was elected for these epochs, and requests summaries of the receiver's logs.
+    /// Requests summaries of the receiver's logs. Each entry names a partition, and the epoch for
+    /// which the sender was elected leader of that partition.
     Request(Vec<(TopicPartition, LeaderEpoch)>),
-    /// Summaries of the logs, taken after their replicas stopped following older leaders.
+    /// Returns the requested log summaries. Each replica stops following leaders of older epochs
+    /// before its log is summarized.
     Response {
-        /// The registration of the responding process.
+        /// The broker epoch under which the responding process is registered.
         broker_epoch: BrokerEpoch,
-        /// Omits partitions that the responding broker does not hold yet.
+        /// The summary of each requested log. Partitions that the responding broker does not hold
+        /// yet are omitted.
         logs: Vec<(TopicPartition, LeaderEpoch, LogSummary)>,
     },
 }
 
-/// A replica's refusal to lead a partition for which it was elected, because its log may lack
-/// committed records.
+/// A replica's refusal to lead a partition although it was elected. A replica refuses when its log
+/// may lack committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decline {
     pub partition: TopicPartition,
     /// The epoch that the replica was elected for.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replica with the most complete log, or `None` if too few replicas are alive to
-    /// determine which one that is.
+    /// The in-sync replica with the most complete log, which should lead instead. `None` if too few
+    /// replicas are alive to determine the most complete log.
     pub successor: Option<BrokerId>,
 }
 

@@ -1,23 +1,31 @@
-//! Limits one rate of one tenant on one broker, using two token buckets that can go into debt.
+//! Limits one rate of one tenant on one broker, using two token buckets whose balances can become
+//! negative.
 //!
-//! A request of any size is admitted while neither bucket is in debt, and is charged to both. The
-//! *cluster* bucket fills at the full rate and is also debited by the usage that other brokers
-//! report, which bounds the cluster's average. The *share* bucket fills at the rate divided among
-//! the brokers that are throttling the tenant. Without it, one busy broker could keep the others in
-//! debt forever, and all brokers would spend the same credit at the same time.
+//! A request of any size is admitted while neither balance is negative, and is charged to both
+//! buckets.
+//!
+//! The *cluster* bucket fills at the tenant's full rate. It is also debited by the usage that other
+//! brokers report, so it bounds the average rate of the whole cluster.
+//!
+//! The *share* bucket fills at the tenant's rate divided by the number of brokers that are
+//! throttling the tenant. Without the share bucket, one busy broker could keep the other brokers'
+//! balances negative forever, and all brokers would spend the same credit at the same time.
 
 use super::EXCHANGE_MS;
 use crate::Mono;
 
-/// The capacity of the share bucket, in milliseconds at its fill rate. This is the burst that a
-/// broker admits after a pause.
+/// The capacity of the token bucket `share`, expressed as the milliseconds that it takes to fill.
+/// This capacity is the burst that a broker admits after a tenant has been idle.
 const BURST_MS: u64 = 1_000;
-/// The capacity of the cluster bucket, in milliseconds at its fill rate. Other brokers report their
-/// usage late and all at once. The bucket must be large enough to still hold the credit that
-/// accrued while that usage occurred.
+/// The capacity of the token bucket `cluster`, expressed as the milliseconds that it takes to fill.
+///
+/// Other brokers report their usage with a delay, and a whole period's usage is then debited at
+/// once. The bucket must be able to hold all the credit that accrued during that period, so that
+/// the credit covers the debit.
 pub(super) const CLUSTER_CREDIT_MS: u64 = 4 * EXCHANGE_MS;
 
-/// Balances are in thousandths of a byte, so that a millisecond adds a whole number at any rate.
+/// A rate limiter with two token buckets, `cluster` and `share`. Their balances are in thousandths
+/// of a byte, so that each millisecond adds a whole number to a balance at any rate.
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
     /// Bytes per second; 0 if there is no limit.
@@ -98,9 +106,10 @@ impl Limiter {
                 .saturating_add(rate.saturating_mul(elapsed_ms))
                 .min(rate * i128::from(capacity_ms))
         };
-        // The share bucket accumulates no credit while the cluster bucket is in debt. Otherwise all
-        // brokers would spend that credit at once when the debt ends, which would cause a new debt.
-        // The tenant's writes would then come in bursts of several times its rate.
+        // Add no credit to the share bucket while the cluster bucket's balance is negative.
+        // Otherwise every broker would save up credit, and all brokers would spend it as soon as
+        // the cluster balance reaches zero. That would make the balance negative again, so the
+        // tenant's writes would come in bursts of several times its rate.
         let debt_free_ms = (elapsed_ms + self.cluster.min(0) / self.rate.max(1)).max(0);
         let share_max = self
             .share

@@ -258,7 +258,8 @@ fn a_tenant_that_offers_too_much_gets_about_its_rate_and_no_broker_starves() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
         let brokers = rng.random_range(1..=5);
-        // Brokers get busy at different times, so that their buckets differ.
+        // The load on each broker starts at a different time, so that the brokers' token buckets
+        // have different balances.
         let loads: Vec<_> = (0..brokers)
             .map(|_| {
                 (
@@ -298,7 +299,8 @@ fn a_steady_overload_is_admitted_evenly_and_not_in_waves() {
         let mut windows = BTreeMap::<u64, u64>::new();
         let observe = |now, bytes| *windows.entry(now / WINDOW_MS).or_default() += bytes;
         run_observed(rng, brokers, Faults::default(), |_, _| 2 * RATE, observe);
-        // The initial burst is repaid after 20 seconds.
+        // Skip the first 20 seconds. The token buckets start full and admit a burst, and the rate
+        // takes that long to settle afterwards.
         let largest = windows
             .range(20_000 / WINDOW_MS..)
             .map(|(_, bytes)| *bytes)

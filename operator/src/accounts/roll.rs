@@ -9,8 +9,9 @@ use pubsub_core::access::accounts::{AccountKeys, ServiceAccounts};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A safety margin for `complete_before_ms`. It covers the delay of watch events, and the
-/// difference between the clocks of the operator and the API server.
+/// A safety margin for `complete_before_ms`, the time up to which a list of service accounts is
+/// known to be complete. The margin covers the delay of watch events, and the difference between
+/// the clocks of the operator and the API server.
 const MARGIN_MS: i64 = 10_000;
 
 /// The accounts of one namespace.
@@ -29,8 +30,8 @@ pub(super) struct Roll {
     namespaces: BTreeMap<String, Namespace>,
     /// The accounts received so far from a paginated list request that is still in progress.
     listing: BTreeMap<String, Namespace>,
-    /// When the last full listing of the accounts finished. Before that time, any account may have
-    /// been deleted unnoticed.
+    /// When the last full listing of the accounts finished, in milliseconds since the Unix epoch.
+    /// The watch may have missed deletions that happened before this time.
     listed_ms: Option<i64>,
 }
 
@@ -108,8 +109,8 @@ pub(super) fn size(document: &AccountKeys) -> usize {
 }
 
 /// Removes namespaces until the document fits into `bytes_max`. Namespaces for which `matters` is
-/// false go first, and larger ones before smaller ones. Returns the removed namespaces for which
-/// `matters` is true.
+/// false are removed first. Within each of the two groups, the largest namespaces are removed
+/// first. Returns the removed namespaces for which `matters` is true.
 pub(super) fn trim(
     document: &mut AccountKeys,
     bytes_max: usize,

@@ -40,7 +40,8 @@ impl Brokers {
         }
     }
 
-    /// Returns a topic with the end offsets of its partitions, as far as their leaders report them.
+    /// Returns a topic with the end offsets of its partitions. The end offset of a partition is
+    /// missing if the partition's leader does not report it.
     ///
     /// # Errors
     /// See [`CallError`].

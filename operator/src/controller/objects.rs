@@ -40,13 +40,14 @@ pub struct Entry {
     pub topic: Arc<Topic>,
     /// When the object's current generation was first seen.
     pub generation_since: Instant,
-    /// Whether that generation has ever been ready.
+    /// Whether the object's current generation has ever been ready.
     pub was_ready: bool,
     /// When the brokers were last observed for this object.
     pub observed_at: Option<Instant>,
-    /// When the counters in its status were last written.
+    /// When the counters in the object's status were last written.
     pub counters_at: Option<Instant>,
-    /// When its deletion began to wait for unavailable brokers, if it is waiting.
+    /// When the object's deletion began to wait for unavailable brokers. `None` if the deletion is
+    /// not waiting.
     pub held_up_since: Option<Instant>,
 }
 
@@ -65,9 +66,9 @@ fn version(topic: &Topic) -> Option<u64> {
         .and_then(|version| version.parse().ok())
 }
 
-/// Returns whether a change to an object requires a pass. Changes to the status and finalizers do
-/// not, because passes write those fields themselves. If another client changes them, the next
-/// resync corrects them.
+/// Returns whether a change to an object requires reconciling the object. Changes to the status or
+/// the finalizers do not, because the operator writes those fields itself. If another client
+/// changes those fields, the next periodic resync corrects them.
 fn needs_pass(old: &Topic, new: &Topic) -> bool {
     let old = &old.metadata;
     let new = &new.metadata;
@@ -77,8 +78,8 @@ fn needs_pass(old: &Topic, new: &Topic) -> bool {
 }
 
 impl Objects {
-    /// Stores a version of an object, unless a newer one is known. Returns whether the object needs
-    /// a pass.
+    /// Stores a version of an object, unless a newer version is already cached. Returns whether the
+    /// object needs to be reconciled.
     pub fn put(&mut self, topic: Topic, now: Instant) -> bool {
         let key = Key::of(&topic);
         if let Some(entry) = self.entries.get_mut(&key) {
@@ -92,7 +93,9 @@ impl Objects {
                 return false;
             }
 
-            // If the topic's name changed, the object is indexed again below.
+            // Update the entry in place if the object and its topic name are the same. Otherwise
+            // the entry is removed and inserted again below, so that it is indexed under the right
+            // topic name.
             if is_same_object && entry.topic.topic_name() == topic.topic_name() {
                 let needs_pass = needs_pass(&entry.topic, &topic);
                 if entry.topic.metadata.generation != topic.metadata.generation {
@@ -173,8 +176,9 @@ impl Objects {
         self.oldest_other(key, |topic| Key::of(topic).namespace != key.namespace)
     }
 
-    /// Returns the oldest other object that declares the same topic, is not being deleted, and is
-    /// allowed to inherit this object's records.
+    /// Returns the object that takes over the topic when the object `key` is deleted. This is the
+    /// oldest other object that declares the same topic, is not being deleted, and is in a
+    /// namespace that may own the topic.
     pub fn heir(&self, key: &Key, tenancy: &Tenancy) -> Option<Owner> {
         let owner = &self.entries.get(key)?.topic;
         let name = owner.topic_name();
@@ -194,8 +198,9 @@ impl Objects {
             return named;
         }
 
-        // Also search the objects that have not had a pass yet. They are not indexed under their
-        // topic's full name, which includes the tenant's prefix.
+        // Also search the objects that have not been reconciled yet. The lookup above misses them,
+        // because an object is indexed under its topic's full name, with the tenant's prefix, only
+        // after its first reconciliation.
         let prefix = tenancy.prefix(&key.namespace);
         let neighbors = self
             .entries

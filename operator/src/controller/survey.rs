@@ -12,14 +12,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// After this many consecutive failed surveys, the cached group statistics are dropped, because
-/// their lag is outdated.
+/// After this many consecutive failures to fetch the consumer groups, the cached group statistics
+/// are dropped, because the lag values in them are outdated.
 const UNANSWERED_MAX: u32 = 3;
 
 /// The groups of each topic that has any.
 type Groups = BTreeMap<String, GroupsStatus>;
 
-/// The result of one survey.
+/// The result of one survey, which is a periodic request for the consumer groups and owners of all
+/// topics.
 #[derive(Debug)]
 pub(super) struct Survey {
     /// The new group statistics, or `None` to keep the previous ones.
@@ -28,7 +29,8 @@ pub(super) struct Survey {
     pub(super) owners: Option<BTreeMap<String, Option<Value>>>,
 }
 
-/// Runs a survey at every interval until the receiver is dropped.
+/// Fetches the consumer groups and owners of all topics at every `interval`, and sends them to
+/// `to`. Returns when the receiver is dropped.
 pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender<Survey>) {
     let mut unanswered = 0;
     loop {
@@ -70,8 +72,9 @@ pub(super) fn unmanaged<'a>(
 ) -> Vec<&'a str> {
     let owned = |stored: &Option<Value>| match stored.as_ref().map(Owner::read) {
         None => false,
-        // The stored owner is not a `Topic` object. If it is a namespace, the topic is unmanaged.
-        // Any other owner means that another tool manages the topic.
+        // The topic's stored owner is not a `Topic` object. If the stored value only assigns the
+        // topic to a namespace, the topic counts as unowned. Any other value means that another
+        // tool manages the topic.
         Some(None) => stored.as_ref().and_then(Assignment::read).is_none(),
         Some(Some(owner)) => {
             let key = Key {

@@ -52,10 +52,10 @@ pub(crate) enum Seen<K> {
         /// Whether every watch has listed its objects once.
         complete: bool,
     },
-    /// A namespace cannot be listed. Its cached objects are kept, and other namespaces do not wait
-    /// for it.
+    /// A namespace cannot be listed. The cached objects of that namespace are kept, and the other
+    /// namespaces are reconciled without waiting for it.
     Refused {
-        /// Same as in `Listed`.
+        /// Whether the initial listing is complete in all namespaces that can be listed.
         complete: bool,
     },
 }
@@ -68,7 +68,8 @@ struct Scope {
     /// Whether the last listing was refused, because the namespace or the permission to list it no
     /// longer exists.
     refused: bool,
-    /// The last failure that was logged, so that its repetitions are not.
+    /// The last failure that was logged. It is kept so that the same failure is not logged
+    /// repeatedly.
     logged_failure: Option<String>,
 }
 
@@ -84,7 +85,7 @@ impl Scope {
     }
 }
 
-/// All watches together.
+/// The watches of all watched namespaces, merged into one stream of events.
 pub(crate) struct Watch<K> {
     scopes: Vec<Scope>,
     events: SelectAll<BoxStream<'static, Item<K>>>,
@@ -120,8 +121,9 @@ impl<K: Kind> Watch<K> {
         self.scopes.iter().filter(|scope| scope.refused).count()
     }
 
-    /// Returns whether the initial listing is complete. A deleted namespace must not block the
-    /// others, but at least one must have been listed.
+    /// Returns whether the initial listing of objects is complete. Namespaces that cannot be listed
+    /// are skipped, so that a deleted namespace does not block the other namespaces. At least one
+    /// namespace must have been listed successfully.
     fn complete(&self) -> bool {
         let is_any_listed = self.scopes.iter().any(|scope| scope.listed);
         let is_any_pending = self
@@ -138,8 +140,8 @@ impl<K: Kind> Watch<K> {
     pub(crate) async fn next(&mut self) -> Seen<K> {
         loop {
             let Some((scope, event)) = self.events.next().await else {
-                // This should not happen, because watches never end. If they did, there would be no
-                // further events to return.
+                // This should not happen, because a watch stream never ends. If it does end, there
+                // are no more events to return, so wait forever.
                 return std::future::pending().await;
             };
             if let Some(seen) = self.handle_event(scope, event) {
@@ -221,9 +223,9 @@ fn readable<K: Kind>(
     read
 }
 
-/// Returns whether a namespace cannot be listed because the permission or the namespace is missing.
-/// A CRD that is not installed also causes a 404, but that affects all namespaces and does not
-/// count.
+/// Returns whether a listing failed because one namespace does not exist or the operator may not
+/// list it. Returns false for the 404 that a missing CRD causes, because that error affects all
+/// namespaces.
 fn is_refusal(failure: &watcher::Error) -> bool {
     let watcher::Error::InitialListFailed(kube::Error::Api(status)) = failure else {
         return false;

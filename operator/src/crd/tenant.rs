@@ -1,5 +1,5 @@
-//! The `Tenant` resource, which makes a namespace a tenant, and `TenantUsage`, the copy of its
-//! status that the team can read.
+//! The `Tenant` resource, which makes a namespace a tenant, and the `TenantUsage` resource. A
+//! `TenantUsage` is a copy of the `Tenant`'s status that the users of that namespace can read.
 
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 

@@ -2,8 +2,8 @@
 //! IO.
 //!
 //! Grants in the operator's namespace belong to the administrator and apply as written. A tenant's
-//! Grants are confined to its prefix. All others are ignored, because their authors could otherwise
-//! grant themselves everything.
+//! Grants apply only to names with the tenant's prefix. Grants in any other namespace are ignored,
+//! because their authors could otherwise give themselves any permission.
 
 use crate::crd::grant::{Allowed, Grant};
 use crate::tenancy::{self, Standing, TENANT_NOT_READY, Tenancy, prefixed};
@@ -11,16 +11,18 @@ use kube::ResourceExt;
 use pubsub_core::access::{GRANTS_MAX, GrantSpec};
 use std::collections::BTreeMap;
 
-/// The prefix of tenants' grant names on the brokers. No namespace can have this name.
+/// The prefix of the names under which tenants' grants are stored on the brokers. It is not a valid
+/// namespace name, so it cannot collide with the grants of the operator's namespace.
 pub(super) const OF_TENANTS: &str = "_tenants/";
 /// The condition reason for an object in a namespace whose Grants are ignored.
 pub(super) const IGNORED: &str = "Ignored";
-/// The maximum number of Grants per tenant. Every broker holds all grants in its metadata.
+/// The maximum number of Grants per tenant. The limit is needed because every broker holds all
+/// grants in its metadata.
 const TENANT_GRANTS_MAX: usize = 32;
 /// The maximum number of subjects, topics and groups in one Grant of a tenant.
 const TENANT_ENTRIES_MAX: usize = 64;
-/// The maximum number of Grants of all tenants together, which leaves capacity for the
-/// administrator's.
+/// The maximum number of Grants of all tenants together. It is below the brokers' limit, so that
+/// the administrator can still create grants.
 const ALL_TENANTS_GRANTS_MAX: usize = GRANTS_MAX * 3 / 4;
 
 /// The grant to apply for an object, or the reason and message why none is applied.
@@ -32,8 +34,9 @@ pub(super) fn name(home: &str, namespace: &str, name: &str) -> String {
     format!("{kind}{namespace}/{name}")
 }
 
-/// Plans all objects, starting with those in the operator's namespace. When a limit is reached,
-/// older objects take precedence.
+/// Decides for each `Grant` object which grant to apply, starting with the objects in the
+/// operator's namespace. When a limit on the number of Grants is reached, older objects take
+/// precedence.
 pub(super) fn plan<'a>(
     home: &str,
     tenancy: &Tenancy,
@@ -108,8 +111,8 @@ fn confined(object: &Grant, prefix: &str) -> Planned {
     for pattern in grant.topics.iter_mut().chain(&mut grant.groups) {
         *pattern = prefixed(prefix, pattern);
     }
-    // Validate the grant here. If the brokers rejected it, its previous version would stay in force
-    // without counting against the limits.
+    // Validate the grant before it is sent. If the brokers rejected an invalid grant, the previous
+    // version of that grant would stay in force without counting against the tenant's limits.
     grant.fault().map_or(Ok(grant), refuse)
 }
 

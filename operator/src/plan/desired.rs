@@ -79,7 +79,8 @@ pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicPatch {
         crd::Partitioner::Murmur2 => Partitioner::Murmur2,
     });
     let window = spec.dedup_window.as_deref().and_then(amount::milliseconds);
-    // Brokers of 0.2.0 reject this setting, so the default is sent only when it must be restored.
+    // Brokers of version 0.2.0 reject the deduplication window setting. Send it only if the spec
+    // sets a window, or if the topic's window must be reset to the default.
     let is_named = window.is_some()
         || differences
             .iter()
@@ -109,11 +110,11 @@ fn size(field: &str, given: Option<&ByteSize>) -> Result<Option<u64>, String> {
 }
 
 impl Desired {
-    /// Converts a spec.
+    /// Converts a spec to the brokers' topic settings.
     ///
     /// # Errors
-    /// Returns a message for a value that no broker supports. The schema admits only a few such
-    /// values, such as a duration of zero.
+    /// Returns a message if the spec has a value that no broker supports. The CRD's schema already
+    /// rejects most of these values, but lets a few through, such as a duration of zero.
     pub fn of(spec: &TopicSpec) -> Result<Self, String> {
         let duration = |text: &String| {
             amount::milliseconds(text).ok_or_else(|| {
@@ -262,8 +263,8 @@ impl Desired {
         found
     }
 
-    /// Returns a message if the topic has more partitions than declared. They cannot be removed,
-    /// because they hold records.
+    /// Returns an error message if the topic has more partitions than the spec declares. Partitions
+    /// cannot be removed, because they hold records.
     pub fn shrinks(&self, topic: &TopicDescription) -> Option<String> {
         let declared = usize::try_from(self.partitions).unwrap_or(usize::MAX);
         (topic.partition_count > declared).then(|| {
@@ -285,8 +286,8 @@ impl Desired {
         let factor = self
             .replication_factor
             .filter(|_| differs("replicationFactor"));
-        // Always send `min_isr` with a new replication factor. Otherwise the brokers may recompute
-        // it, even if it matches the spec.
+        // Whenever the replication factor changes, also send `min_isr`. Otherwise the brokers may
+        // recompute `min_isr` from the new factor, even though its current value matches the spec.
         let min_isr = factor.map(|factor| self.min_isr(factor)).or_else(|| {
             let found = differences
                 .iter()
