@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// The protocol type of consumers.
+/// The `protocol_type` that Kafka consumers send when they join a group.
 pub const CONSUMER: &str = "consumer";
 /// The assignor that gives a member the same partition numbers in all its topics. All other
 /// assignors balance the total number of partitions across topics.
@@ -30,11 +30,11 @@ pub const UNIFORM: &str = "uniform";
 /// A set of partitions, possibly of different topics.
 pub type Partitions = BTreeSet<(TopicId, u32)>;
 
-/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while
-/// it joins.
+/// The topics that a consumer subscribes to. Each topic name is paired with the partitions that the
+/// consumer continues to read during the rebalance.
 pub type Subscriptions = Vec<(String, Vec<u32>)>;
 
-/// Bytes that only clients understand.
+/// Bytes that Kafka clients exchange through the coordinator, which does not interpret them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Opaque(pub Bytes);
 
@@ -53,8 +53,8 @@ impl<'de> Deserialize<'de> for Opaque {
     }
 }
 
-/// Returns a new member id. A static member's id contains its instance id, so that any broker can
-/// [`split`] it.
+/// Returns a new member id. For a static member, the id consists of the instance id and a random
+/// suffix, so that any broker can recover the instance id with [`split`].
 pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> Option<ConsumerId> {
     match instance {
         // If the instance id is too long to append a suffix, it becomes the member id unchanged.
@@ -66,8 +66,9 @@ pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> O
     }
 }
 
-/// Returns a member's name in its group. For a static member, also returns the suffix that
-/// distinguishes its process from others with that name.
+/// Splits a member id into the member's name and an optional suffix. For a static member, the name
+/// is the instance id, and the suffix distinguishes the processes that have used that instance id.
+/// For any other member, the name is the whole id.
 pub fn split(id: &ConsumerId) -> (ConsumerId, Option<String>) {
     let is_process =
         |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -117,15 +118,18 @@ impl Annotation {
     }
 }
 
-/// A request to join a group whose members assign the work themselves.
+/// A request to join a group in which one of the members, rather than the coordinator, computes the
+/// assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     pub profile: Profile,
-    /// Whether the member id has just been created. If not, the member must still be in the group.
+    /// Whether the member id was created for this request. If false, the id must belong to a
+    /// current member of the group.
     pub is_new: bool,
     /// The protocol type, which all members share.
     pub kind: String,
-    /// The member's assignors in order of preference, each with its input.
+    /// The assignors that the member supports, in order of preference. Each name is paired with the
+    /// metadata that the member provides to that assignor.
     pub protocols: Vec<(String, Opaque)>,
     /// The session timeout, in milliseconds.
     pub session_ms: u64,
@@ -154,7 +158,8 @@ pub struct Generation {
     pub leader: ConsumerId,
     /// Whether the assignment already exists, so that the leader need not compute one.
     pub is_assigned: bool,
-    /// Every member's id and assignor input. Only the leader receives them.
+    /// The id of every member, with the metadata that the member provided to the chosen assignor.
+    /// Empty in the responses to all members except the group leader.
     pub members: Vec<(ConsumerId, Opaque)>,
 }
 
@@ -174,8 +179,8 @@ pub struct Heartbeat {
     pub profile: Profile,
     /// The instance id of a static member. Set when the member joins.
     pub instance: Option<ConsumerId>,
-    /// The member epoch. 0 joins the group, −1 leaves it, and −2 leaves but keeps a static member's
-    /// partitions for its next process.
+    /// The member epoch, or a special value. 0 joins the group, and −1 leaves it. −2 means that a
+    /// static member leaves temporarily, and keeps its partitions until it is restarted.
     pub epoch: i32,
     /// How long the member may take to release a partition, in milliseconds. `None` means
     /// unchanged.
@@ -207,8 +212,8 @@ pub enum Operation {
     Join(Join),
     /// Polls for the outcome of a join that returned [`Outcome::Pending`].
     AwaitJoin(ConsumerId),
-    /// Requests the member's share in a generation. The leader's request carries the shares of all
-    /// members.
+    /// Requests the member's assignment in the given generation. The group leader's request also
+    /// supplies the assignments of all members.
     Sync(ConsumerId, i32, Vec<(ConsumerId, Share)>),
     /// Renews the member's session in a generation.
     Heartbeat(ConsumerId, i32),
@@ -228,18 +233,20 @@ pub enum Operation {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Outcome {
-    /// Other members must act first, so the caller must poll again. The request waits at the
-    /// member's broker, so it survives a change of coordinator.
+    /// The operation cannot complete until other members have acted, so the caller must poll again.
+    /// The client's request waits on the broker that received it, not on the coordinator, so it is
+    /// unaffected by a change of coordinator.
     Pending,
     /// The response to `Join` and `AwaitJoin`.
     Joined(Generation),
-    /// The response to `Sync`: the protocol type, the assignor and the share.
+    /// The response to `Sync`: the protocol type, the assignor and the member's assignment.
     Synced(String, String, Opaque),
     /// The response to `Subscription`.
     Subscription(Subscription),
     /// The response to `ConsumerHeartbeat`.
     Assigned(Assigned),
-    /// The response to `DeleteOffsets`: the topics whose offsets were kept.
+    /// The response to `DeleteOffsets`: the topics whose offsets were not deleted because the group
+    /// is reading them.
     InUse(BTreeSet<TopicId>),
     /// The response to all other operations.
     Done,
@@ -254,7 +261,7 @@ pub enum State {
     Preparing,
     /// The group is waiting for the assignment, or for partitions to move.
     Completing,
-    /// Every member has its share.
+    /// Every member has its assignment.
     Stable,
 }
 
@@ -276,9 +283,10 @@ pub struct Summary {
 /// The member details that Kafka tools show besides the assigned partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberDetails {
-    /// `None` for an HTTP consumer.
+    /// The member's Kafka client details, or `None` for an HTTP consumer.
     pub profile: Option<Profile>,
-    /// The member's assignor input and its share, if members compute the assignment.
+    /// The metadata that the member provided to the assignor, and the member's encoded assignment.
+    /// Set only if the group's leader, rather than the coordinator, computes the assignment.
     pub opaque: Option<(Opaque, Opaque)>,
     /// The topics that the member has joined, if the coordinator computes the assignment.
     pub topics: Vec<TopicId>,

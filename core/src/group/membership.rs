@@ -54,7 +54,7 @@ impl KafkaMember {
     }
 }
 
-/// The members that share one topic.
+/// The members that read one topic, and the target assignment of that topic's partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sharing {
     partitions: u32,
@@ -70,8 +70,9 @@ pub(super) struct Member {
     epoch: u64,
     /// The partitions that the member may read, each with the epoch in which it was assigned.
     pub(super) assigned: BTreeMap<u32, u64>,
-    /// The instance id of the consumer that holds this name, if it sent one. Empty if the consumer
-    /// started a new membership without one.
+    /// The instance id of the consumer process that currently uses this member name, if the process
+    /// sent one. An empty string means that the process started a new membership without an
+    /// instance id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     instance: Option<String>,
     /// The session timeout in milliseconds, if the member requested one.
@@ -128,7 +129,8 @@ impl Membership {
             .values_mut()
             .flat_map(|sharing| sharing.members.values_mut())
         {
-            // Only Kafka members choose their session timeout.
+            // Only Kafka members choose their session timeout, so `session_ms` is `None` for HTTP
+            // consumers.
             member.session = match member.session_ms {
                 Some(timeout_ms) => Session::inherited(now, timeout_ms),
                 None => Session::new(now, GROUP_SESSION_MS),
@@ -206,8 +208,8 @@ impl Membership {
             .retain(|name, member| member.subscriber.is_some() || has_topic(name));
     }
 
-    /// Stores the profile of the client that now holds a name. This drops the subscriber state of
-    /// the previous holder.
+    /// Stores the Kafka profile of the joining client under its member name. If another client used
+    /// the name before, that client's consumer protocol state is dropped.
     fn note_profile(
         &mut self,
         Joining {
@@ -246,8 +248,9 @@ impl Membership {
         }
         let alike = |(id, other): &(&TopicId, &Sharing)| {
             let same = other.partitions == partitions && other.members.keys().eq(members.keys());
-            // When a member leaves several topics at once, the other topic's target may still
-            // include that member. Such a target must not be copied (G3).
+            // Copy the other topic's target assignment only if it assigns every partition to a
+            // current member (G3). When a member leaves several topics at once, the other topic's
+            // target may not have been recomputed yet, and may still include that member.
             **id != topic && same && other.is_covered()
         };
         let target = self
@@ -266,15 +269,15 @@ impl Membership {
         self.changed = true;
     }
 
-    /// Admits a member, or renews its session and moves it towards its target assignment. The
-    /// member releases the partitions whose target owner is another member, and acquires the free
-    /// partitions for which it is the target owner.
+    /// Admits a new member, or renews the session of an existing member. Then moves the member
+    /// towards its target assignment: it releases the partitions that should move to another
+    /// member, and acquires its target partitions that have no owner.
     ///
     /// # Errors
     /// [`GroupError::Fenced`] if the member's epoch does not belong to a current membership.
-    /// [`GroupError::TakenOver`] if another instance holds its name. [`GroupError::Busy`] if no
-    /// partition is left. [`GroupError::Full`] if the group's record would be too large. An error
-    /// changes nothing.
+    /// [`GroupError::TakenOver`] if another instance uses the member's name. [`GroupError::Busy`]
+    /// if no partition is left for the member. [`GroupError::Full`] if the group's record would be
+    /// too large. An error changes nothing.
     pub(super) fn join(
         &mut self,
         now: Mono,
@@ -327,7 +330,8 @@ impl Membership {
                 .begin_again(consumer, self.epoch);
         }
         let sharing = self.topics.get_mut(&topic).expect("the member is in it");
-        // Version 0.2.0 stored targets that include members that have left.
+        // Recompute the target assignment if the topic has gained partitions, or if the target
+        // includes members that have left. Version 0.2.0 stored such invalid targets.
         if sharing.partitions < partitions || !sharing.is_covered() {
             sharing.partitions = sharing.partitions.max(partitions);
             self.aim(topic);
@@ -370,8 +374,8 @@ impl Membership {
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
         self.spread();
-        // Check against half the limit, because the actual assignments can take as much space again
-        // as the target.
+        // Allow only half of the size limit here. The record also stores the current assignments,
+        // which can later grow as large as the target assignment.
         if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
             return Err(GroupError::Full);
@@ -379,7 +383,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns whether the name is held by an instance other than the requesting one.
+    /// Returns whether the member name `consumer` is in use by a process whose instance id differs
+    /// from `instance`. Returns false if either instance id is unknown.
     pub(super) fn is_anothers(
         &self,
         (consumer, instance): (&ConsumerId, Option<&str>),
@@ -447,8 +452,8 @@ impl Sharing {
         self.target = assign(self.partitions, &names, holder);
     }
 
-    /// Sets the epoch of a member and of all its assignments to `epoch`, which fences the previous
-    /// holder of the name.
+    /// Sets the epoch of a member and of all its assignments to `epoch`. This fences the process
+    /// that previously used the member's name, because that process has an older epoch.
     fn begin_again(&mut self, consumer: &ConsumerId, epoch: u64) {
         let member = self.members.get_mut(consumer).expect("it is known");
         member.epoch = epoch;
@@ -458,7 +463,7 @@ impl Sharing {
             .for_each(|since| *since = epoch);
     }
 
-    /// Stores the instance id of the consumer that holds a name.
+    /// Stores the instance id of the process that now uses the member name `consumer`.
     fn name_instance(&mut self, consumer: &ConsumerId, instance: Option<&str>) {
         let member = self.members.get_mut(consumer).expect("it was admitted");
         if member.instance.as_deref() != Some(instance.unwrap_or_default()) {
@@ -476,8 +481,9 @@ impl Sharing {
         epoch: u64,
     ) -> (Vec<u32>, bool) {
         let meant = |partition: u32| self.target.get(&partition) == Some(consumer);
-        // A heartbeat does not deliver an assignment to the member, so it neither assigns nor
-        // releases partitions.
+        // A request that has an epoch but no list of owned partitions is only a heartbeat. The
+        // member does not learn its assignment from a heartbeat, so no partitions may be assigned
+        // or released.
         let heartbeat = held.is_some_and(|held| held.owned.is_none());
         let owned: Vec<u32> = self
             .members
@@ -490,7 +496,8 @@ impl Sharing {
         member.session = Session::new(now, member.timeout_ms());
         let before = member.assigned.len();
         if !heartbeat {
-            // A member that does not report its partitions holds none between requests.
+            // If the request does not list the member's partitions, the member is assumed to hold
+            // no partitions between requests.
             let holds = |no: &u32| {
                 held.and_then(|held| held.owned.as_ref())
                     .is_some_and(|all| all.contains(no))

@@ -64,7 +64,7 @@ impl Positions {
             .map(|(position, finished)| of_position(position, Some(finished)))
     }
 
-    /// Returns a group's committed offsets as topic, partition and offset.
+    /// Returns a group's committed offsets as `(topic, partition, offset)` tuples.
     pub(super) fn of(&self, group: &GroupId) -> Vec<(TopicId, u32, i64)> {
         self.of_group(group)
             .map(|(topic, partition, finished)| (topic, partition, finished.offset))
@@ -102,7 +102,8 @@ impl Positions {
         named.collect()
     }
 
-    /// Deletes the committed offsets that match `gone`, and returns their tombstones.
+    /// Deletes each committed offset for whose reader and topic `gone` returns true. Returns the
+    /// tombstone records that write these deletions to the log.
     pub(super) fn forget(&mut self, gone: impl Fn(&Reader, TopicId) -> bool) -> Vec<Record> {
         let mut records = Vec::new();
         self.finished.retain(|position, _| {

@@ -32,13 +32,15 @@ struct Open {
     attempt: u32,
     /// The hash of the record's key, once a scan has read it.
     key: Option<u64>,
-    /// Whether a worker timed out on this job. The job may be what crashes workers, so it is
-    /// redelivered on its own.
+    /// Whether the job must be redelivered in a response of its own, without other jobs. Set when a
+    /// worker times out on the job, because the job may have crashed that worker.
     alone: bool,
-    /// Whether a worker released the job, so that it is redelivered without counting as a failure.
+    /// Whether the job was handed back before any worker processed it. Its next delivery is then
+    /// not counted as a redelivery after a failure.
     untried: bool,
-    /// The acknowledgement timeout that was sent to the worker with this job, in milliseconds. The
-    /// worker times its renewals by this value, even if the setting has changed since.
+    /// The acknowledgement timeout that was sent to the worker with this job, in milliseconds. It
+    /// is stored because the worker schedules its renewals by this value, even if the queue's
+    /// setting changes later.
     granted_ms: u64,
     /// The reason for the last failure.
     error: Option<Arc<str>>,
@@ -66,7 +68,8 @@ enum State {
     Out { until: Mono },
     /// Waiting to be redelivered at or after `until`.
     Waiting { until: Mono },
-    /// Waiting to be dead-lettered. A failed write is retried at `until`.
+    /// The job has failed permanently and is waiting to be copied to the dead-letter topic. If that
+    /// write failed, it is retried at `until`.
     Dying { by_worker: bool, until: Mono },
 }
 
@@ -90,7 +93,8 @@ pub(super) struct Handed {
     pub(super) attempt: u32,
 }
 
-/// The parameters that all queues of a topic share during a take.
+/// The parameters for delivering jobs to one worker. The queues of all partitions of the topic
+/// share them.
 #[derive(Debug)]
 pub(super) struct Terms<'a> {
     pub(super) now: Mono,
@@ -117,11 +121,11 @@ pub(super) struct Queue {
     new_errors: BTreeSet<Offset>,
     /// The number of the last delivery.
     deliveries: u64,
-    /// The number of this queue's first delivery. Receipts with lower numbers were issued before a
-    /// reset, or for another topic.
+    /// The number of this queue's first delivery. A receipt with a lower number is invalid, because
+    /// it was issued before the group's offsets were reset, or for another topic.
     first_delivery: Option<u64>,
-    /// Whether the group has started on this partition. Records that retention deleted before then
-    /// do not count as expired jobs.
+    /// Whether the group has started to process this partition. Records that retention deleted
+    /// before the group started are not counted as expired jobs.
     begun: bool,
     /// All records before this offset have been scanned.
     seen: Offset,
@@ -132,29 +136,33 @@ pub(super) struct Queue {
     caught_up: bool,
     /// Whether the last scan failed.
     unreachable: bool,
-    /// Whether the topic has restarted the scans of all partitions since this queue was added.
+    /// Whether the scans of all the topic's partitions have been restarted since this queue was
+    /// added. A new queue requires that restart, because keys are ordered across partitions.
     attached: bool,
-    /// The time and start offset of the next check that failed records are still in the log.
+    /// When to next check that the records of failed jobs have not been compacted away, and the
+    /// offset at which that check starts.
     probe: (Mono, Offset),
     free: BTreeMap<Offset, Option<Keyed>>,
     keys: BTreeMap<u64, Key>,
-    /// Keys whose next record has changed since [`KeyOrder::settle`] ran.
+    /// The hashes of the keys whose next deliverable record has changed since [`KeyOrder::settle`]
+    /// last ran.
     touched: Vec<u64>,
     held: usize,
     /// The deadlines of open jobs.
     times: BTreeSet<(Mono, Offset)>,
-    /// Open jobs that are due for redelivery. Those that must be delivered on their own are in
-    /// `alone` instead.
+    /// The open jobs that are due for redelivery. Jobs that must be delivered without other jobs
+    /// are in `alone` instead.
     again: BTreeSet<Offset>,
     alone: BTreeSet<Offset>,
     retries_next: bool,
     lone_next: bool,
-    /// Jobs to dead-letter whose write has not been requested yet.
+    /// The permanently failed jobs for which the write to the dead-letter topic has not been
+    /// requested yet.
     dying: Vec<Offset>,
-    /// Whether a peek is in flight.
+    /// Whether a request to scan the partition for records (a peek) is in flight.
     pub(super) is_peeking: bool,
-    /// Whether the last peek reached the end of the log, and no record can have been published
-    /// unnoticed since.
+    /// Whether the queue has seen every record in the partition. This requires that the last scan
+    /// reached the end of the log, and that the queue has been waiting for new records ever since.
     pub(super) at_end: bool,
     /// Event counters, accumulated since this coordinator took over.
     counted: OpenRecords,
@@ -187,7 +195,8 @@ impl Queue {
         self.deliveries
     }
 
-    /// Returns whether the log has records of this queue, or is about to get some.
+    /// Returns whether the coordinator's log has records about this queue, or the queue has changes
+    /// that will be written to that log.
     pub(super) fn is_logged(&self) -> bool {
         self.logged || !self.changed.is_empty() || !self.finished.is_empty()
     }
@@ -255,13 +264,15 @@ impl Queue {
         self.open.len() >= WORK_OPEN_MAX
     }
 
-    /// Returns whether any record is waiting for another one with the same key.
+    /// Returns whether any record is held back until an earlier record with the same key is
+    /// finished.
     pub(super) fn holds_back(&self) -> bool {
         self.held > 0
     }
 
-    /// Takes a job that must be delivered on its own. Such deliveries alternate with ordinary
-    /// deliveries.
+    /// Takes a job that must be delivered without other jobs, because a worker timed out on it. If
+    /// ordinary jobs are available too, only every second call returns a job, so that the ordinary
+    /// jobs are also delivered.
     pub(super) fn take_alone(&mut self, terms: &mut Terms<'_>) -> Option<Handed> {
         let offset = self.alone.first().copied()?;
         self.lone_next = !self.lone_next;
@@ -301,7 +312,8 @@ impl Queue {
         *terms.deliveries = delivery;
         self.first_delivery.get_or_insert(delivery);
 
-        // A new job starts as if it had been released, so that one path serves all deliveries.
+        // A job that is delivered for the first time is entered as an open job that no worker has
+        // tried. The code below can then treat first deliveries and redeliveries alike.
         let key = self.take_free(offset);
         let open = self.open.entry(offset).or_insert_with(|| Open {
             key,
@@ -375,15 +387,16 @@ impl Queue {
         }
     }
 
-    /// Marks a range as finished without logging the change. Returns whether any of it was
-    /// unfinished before.
+    /// Marks the offsets `from..end` as finished, without writing the change to the coordinator's
+    /// log. Returns whether any of these offsets was unfinished before.
     fn finish_quietly(&mut self, from: Offset, mut end: Offset) -> bool {
         let mut from = from.max(self.floor);
         if from >= end {
             return false;
         }
 
-        // Merge with the range that reaches `from`, and then with all ranges up to `end`.
+        // Merge the new range with all finished ranges that overlap or touch it: first the range
+        // that starts at or before `from`, and then the ranges that start at or before `end`.
         if let Some((start, last)) = self.done.range(..=from).next_back()
             && *last >= from
         {

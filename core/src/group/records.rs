@@ -49,8 +49,9 @@ pub(super) struct Finished {
     /// The group's epoch at the commit, or 0 for a commit without a membership.
     #[serde(default)]
     pub(super) member_epoch: u64,
-    /// The consumer that committed the offset, if it identified itself. If the same consumer opens
-    /// a stream, the stream may resume after the last event that the client received.
+    /// The consumer that committed the offset, if it sent its name. If that same consumer later
+    /// opens a stream, the stream may resume after the last event that the consumer received,
+    /// rather than after this offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<ConsumerId>,
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]
@@ -86,18 +87,20 @@ pub(super) enum Key {
     Settings(GroupId, TopicId),
     Redrive(LedgerId),
     IdleTime(GroupId),
-    /// A group whose members assign the work themselves. `Member` is one member of such a group.
+    /// A Kafka group in which one of the members, rather than the coordinator, computes the
+    /// assignment. `Member` is the key for one member of such a group.
     Rebalance(GroupId),
     Member(GroupId, ConsumerId),
     Transaction(TransactionalId),
-    /// A pending transactional offset, with its producer id.
+    /// An offset that was committed in a transaction that has not ended yet. The number is the
+    /// producer id.
     Pending(Position, u64),
     Ended(GroupId, u64),
     /// The highest epoch of any group so far.
     Epochs,
     /// The highest delivery number of any receipt so far.
     Deliveries,
-    /// A record without content.
+    /// The key of an empty record that a new coordinator writes before it replays its log.
     Barrier,
 }
 
@@ -106,7 +109,7 @@ const DELIVERIES: &str = "deliveries";
 const BARRIER: &str = "barrier";
 
 impl Key {
-    /// Parses a key. Returns `None` for keys that only other versions understand.
+    /// Parses a key. Returns `None` if this version of the broker does not know the key's format.
     pub(super) fn parse(key: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(key).ok()?;
         if text.starts_with('[') {
@@ -147,7 +150,8 @@ impl Key {
             }
             _ => {}
         }
-        // Names may contain slashes, but the fields after them cannot, so split from the right.
+        // In the remaining keys, a group or consumer name is followed by a topic id, and usually by
+        // a partition number. Only the name can contain slashes, so split the key from the right.
         if kind == "s" {
             let (name, topic) = rest.rsplit_once('/')?;
             return Some(Self::Settings(
@@ -176,7 +180,8 @@ pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Reco
     (format!("g/{}", group.as_str()).into_bytes(), value)
 }
 
-/// Returns the record of a group whose members assign the work themselves, or its tombstone.
+/// Returns the header record of a Kafka group in which a member computes the assignment. Returns a
+/// tombstone if `header` is `None`.
 pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> Record {
     (
         format!("r/{group}").into_bytes(),
@@ -184,8 +189,8 @@ pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> 
     )
 }
 
-/// Returns the record of one member of a group whose members assign the work themselves, or its
-/// tombstone.
+/// Returns the record of one member of a Kafka group in which a member computes the assignment.
+/// Returns a tombstone if `member` is `None`.
 pub(super) fn of_member(
     group: &GroupId,
     name: &ConsumerId,
@@ -220,7 +225,8 @@ pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize
     )
 }
 
-/// Returns the record of a producer's pending offset, or its tombstone.
+/// Returns the record of an offset that a producer committed in a transaction that has not ended
+/// yet. Returns a tombstone if `pending` is `None`.
 pub(super) fn of_pending(
     (position, producer_id): &(Position, u64),
     pending: Option<&Pending>,
@@ -236,7 +242,8 @@ pub(super) fn of_pending(
     )
 }
 
-/// Returns the record of a producer's last transaction that ended in a group, or its tombstone.
+/// Returns the record that stores the number of the last transaction that a producer ended in a
+/// group. Returns a tombstone if `number` is `None`.
 pub(super) fn of_ended(
     (group, producer_id): &(GroupId, u64),
     number: Option<TransactionNumber>,
@@ -270,8 +277,8 @@ pub(super) fn of_settings(group: &GroupId, topic: TopicId, settings: Option<&Set
     )
 }
 
-/// Returns the record of a change to a ledger of redriven dead letters, or the tombstone that
-/// deletes the ledger.
+/// Returns the record of a change to a redrive ledger, which tracks the dead letters that have been
+/// redriven. If `change` is `None`, returns the tombstone that deletes the ledger.
 pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
     let key = format!("d/{}", serde_json::to_string(id).expect("plain data"));
     (
@@ -304,8 +311,8 @@ pub(super) fn of_deliveries(deliveries: u64) -> Record {
     )
 }
 
-/// Returns the record that a coordinator writes before it replays its log. Once it is committed, so
-/// are all earlier records.
+/// Returns the empty record that a coordinator writes before it replays its log. Once this record
+/// is committed, all earlier records in the log are committed too.
 pub fn barrier() -> Record {
     (BARRIER.as_bytes().to_vec(), Some(b"{}".to_vec()))
 }

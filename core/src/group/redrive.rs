@@ -1,10 +1,13 @@
-//! Redrive: returns each dead letter to its group exactly once.
+//! Redrive: publishes each dead letter to its original topic again, exactly once.
 //!
-//! A redrive publishes copies of dead letters to the queue's topic in steps. In each step, the
-//! group's coordinator logs an [`Intent`], a broker appends the intent's batches idempotently, and
-//! the coordinator then logs the dead letters as redriven. A queue has at most one open intent, and
-//! any broker that finds an open intent completes it. So neither failures nor concurrent callers
-//! cause a second copy.
+//! A redrive works in steps, each with three parts:
+//!
+//! 1. The group's coordinator logs an [`Intent`], which lists the batches to publish.
+//! 2. A broker appends these batches as an idempotent producer.
+//! 3. The coordinator logs that the dead letters are redriven, which closes the intent.
+//!
+//! A queue has at most one open intent, and any broker that finds an open intent completes it.
+//! Therefore neither failures nor concurrent requests can publish a dead letter twice.
 
 mod letter;
 
@@ -16,10 +19,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;
 
-/// Identifies the ledger that tracks the dead letters of one queue in one dead-letter topic.
+/// Identifies a redrive ledger. A ledger tracks which of one queue's dead letters in one
+/// dead-letter topic have been redriven.
 ///
-/// Dead letters refer to their queue's topic by name, and remain after that topic is deleted. So a
-/// recreated topic continues with the same ledger.
+/// The queue's topic is identified by name, because dead letters refer to it by name and outlive
+/// it. If that topic is deleted and recreated, the same ledger is used.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LedgerId {
     /// The group in which the jobs failed.
@@ -30,16 +34,20 @@ pub struct LedgerId {
     pub dead_letter_topic: TopicId,
 }
 
-/// A request about a ledger. All operations are idempotent.
+/// A request to read or change a redrive ledger, which tracks the dead letters that have been
+/// redriven. All operations are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
-    /// Returns the marks, which are the offset ranges that have been redriven. First drops the
-    /// marks below the given log start of each partition.
+    /// Returns the offset ranges of the dead letters that have been redriven. The argument has the
+    /// log start offset of each partition of the dead-letter topic. Ranges below those offsets are
+    /// deleted first.
     Read(Vec<Offset>),
-    /// Opens an intent for those dead letters of a plan that are not redriven yet.
+    /// Starts a redrive step by logging an intent. The intent covers those dead letters in the plan
+    /// that have not been redriven yet.
     Begin(Plan),
-    /// Closes the intent with this id. All its batches must be committed.
+    /// Finishes the redrive step whose intent has this id. The caller must first ensure that all
+    /// batches of the intent are committed.
     Finish(Uuid),
 }
 
@@ -47,15 +55,18 @@ pub enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The response to `Read`: the marks of each partition that has any.
+    /// The response to `Read`: the redriven offset ranges of each partition that has any.
     Marks(Vec<(u32, Marks)>),
-    /// The response to `Begin`: the intent that the caller must complete. If the intent's id
-    /// differs from the plan's id, the caller must send the plan again after completing the intent.
+    /// The response to `Begin`: the intent whose batches the caller must publish. If the intent's
+    /// id differs from the plan's id, the intent belongs to an earlier plan. The caller must then
+    /// complete that intent, and send its own plan again.
     Open(Intent),
-    /// For `Begin`, nothing in the plan is left to publish. For `Finish`, the intent was already
+    /// There is nothing to do. In response to `Begin`, this means that all dead letters in the plan
+    /// have already been redriven. In response to `Finish`, it means that the intent was already
     /// closed.
     Unneeded,
-    /// The response to `Begin` if the marks would exceed [`REDRIVE_RANGES_MAX`].
+    /// The response to `Begin` if the number of redriven offset ranges would exceed
+    /// [`REDRIVE_RANGES_MAX`].
     TooManyRanges,
     /// The response to `Finish` if this request closed the intent.
     Finished,
@@ -71,8 +82,8 @@ pub struct Plan {
     pub topic: TopicId,
     /// The partition of the dead-letter topic.
     pub partition: u32,
-    /// The offset ranges that the plan covers, in ascending order. Within these ranges, the queue
-    /// has no dead letters to redrive other than `candidates`.
+    /// The offset ranges of the dead-letter partition that the plan covers, in ascending order.
+    /// `candidates` must list all dead letters in these ranges that this queue has to redrive.
     pub ranges: Vec<(Offset, Offset)>,
     /// The dead letters to redrive, in ascending offset order.
     pub candidates: Vec<Candidate>,
@@ -81,22 +92,25 @@ pub struct Plan {
 /// A dead letter that can be redriven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its offset in the dead-letter topic.
+    /// The dead letter's offset in the dead-letter topic.
     pub offset: Offset,
-    /// Identifies the failure. A dead letter that was written twice has the same number both times.
+    /// A hash that identifies the failed job. If the same dead letter was written twice, both
+    /// records have the same hash.
     pub job: u64,
-    /// The partition that receives its copy.
+    /// The partition of the queue's topic to which the dead letter is copied.
     pub target: u32,
-    /// Whether a Kafka client wrote the record. Such records cannot share a batch with others.
+    /// Whether a Kafka client wrote the record. Records from Kafka clients cannot share a batch
+    /// with records from other clients.
     pub is_kafka: bool,
     /// The size of the copy, in bytes.
     pub bytes: usize,
 }
 
-/// A step of a redrive that is decided, but may not be published yet.
+/// One step of a redrive: the batches of dead letters that the coordinator has decided to publish.
+/// The batches may not have been published yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// The id of its plan.
+    /// The id of the `Plan` from which this intent was created.
     pub id: Uuid,
     /// The topic that receives the copies.
     pub topic: TopicId,
@@ -111,18 +125,19 @@ pub struct Intent {
     jobs: Vec<u64>,
 }
 
-/// One batch of an intent.
+/// One batch of dead letters that a redrive step publishes.
 ///
-/// Each batch has its own producer epoch, and starts with sequence 0. So a partition recognizes a
-/// retried batch as a duplicate, or rejects it as fenced if a later batch has been appended since.
-/// This works even if some of the batch's dead letters were deleted between the attempts.
+/// Each batch has its own producer epoch, and starts with sequence number 0. If the batch is sent
+/// twice, the partition recognizes it as a duplicate. If a later batch has been appended in
+/// between, the partition rejects the old epoch instead. This works even if some of the batch's
+/// dead letters were deleted between the two attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedBatch {
     /// The partition that receives the batch.
     pub target: u32,
     /// The batch's producer epoch.
     pub epoch: u16,
-    /// The offsets of its dead letters, ascending.
+    /// The offsets of the batch's dead letters in the dead-letter topic, in ascending order.
     pub offsets: Vec<Offset>,
 }
 
@@ -138,26 +153,28 @@ pub(super) struct Ledger {
     intent: Option<Intent>,
 }
 
-/// A record in the coordinator's log.
+/// A change to a redrive ledger, as stored in the coordinator's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Change {
     Whole(Ledger),
     Begin(Intent),
     Finish,
-    /// Drops the open intent, whose topic was deleted. Its dead letters can be redriven again.
+    /// Drops the open intent, because the topic that it publishes to was deleted. The intent's dead
+    /// letters can then be redriven again.
     Abandon,
     Mark(u32, Vec<Span>),
     Trim(Vec<Offset>),
 }
 
-/// The marks would exceed [`REDRIVE_RANGES_MAX`].
+/// The error that is returned if the number of redriven offset ranges would exceed
+/// [`REDRIVE_RANGES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyRanges;
 
 impl Ledger {
-    /// Returns the response to an operation, and the change that must be applied and committed
-    /// first.
+    /// Returns the response to an operation, and the resulting change to the ledger, if any. The
+    /// caller must apply and commit the change before it sends the response.
     pub(super) fn decide(&self, operation: Operation) -> (Outcome, Option<Change>) {
         match operation {
             Operation::Read(log_starts) => {
@@ -210,7 +227,8 @@ impl Ledger {
             return (Outcome::Unneeded, Some(Change::Mark(plan.partition, spans)));
         }
 
-        // Each batch needs an epoch of its own. If too few are left, switch to a new producer id.
+        // Each batch needs its own producer epoch. If the current producer id has too few epochs
+        // left, switch to a new producer id.
         let has_epochs = |(_, last): &(Uuid, u16)| usize::from(u16::MAX - last) >= new.len();
         let (producer, last_epoch) = self.producer.filter(has_epochs).unwrap_or((plan.id, 0));
         let intent = Intent {
@@ -225,8 +243,8 @@ impl Ledger {
         (Outcome::Open(intent.clone()), Some(Change::Begin(intent)))
     }
 
-    /// Returns the change that adds the marks of a backup, or `None` if the ledger already has
-    /// them.
+    /// Returns the change that adds the redriven offset ranges from a backup, or `None` if the
+    /// ledger already has all of these ranges.
     pub(super) fn import(
         &self,
         partition: u32,
@@ -248,8 +266,8 @@ impl Ledger {
         self.marks.get(&partition).cloned().unwrap_or_default()
     }
 
-    /// Returns whether a partition's marks can change from `before` to `after` without exceeding
-    /// the limit on ranges.
+    /// Returns whether a partition's redriven offset ranges can change from `before` to `after`
+    /// without exceeding the ledger's limit on the number of ranges.
     fn has_space(&self, before: &Marks, after: &Marks) -> bool {
         let before = before.spans().len();
         let after = after.spans().len();
@@ -310,7 +328,8 @@ fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
 /// The dead letters for each target partition keep their order.
 fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
     let mut all: Vec<PlannedBatch> = Vec::new();
-    // The last batch of each target: its index, whether it is in Kafka form, and its size.
+    // For each target partition, the batch that is being filled: its index in `all`, whether it
+    // holds records from Kafka clients, and its size in bytes.
     let mut open: BTreeMap<u32, (usize, bool, usize)> = BTreeMap::new();
     for one in candidates {
         match open.get_mut(&one.target) {

@@ -1,8 +1,9 @@
-//! The requests that a coordinator accepts, each with the type of its reply.
+//! Typed requests to a coordinator.
 //!
-//! Between brokers, a request travels as a [`GroupRequest`] and its reply as a [`GroupReply`]. The
-//! functions in this module pair them, so that a caller gets only the reply to its own request. The
-//! variants of [`GroupRequest`], and of the operations in it, document what each request does.
+//! Between brokers, every request is sent as a [`GroupRequest`] and every reply as a
+//! [`GroupReply`]. Each function in this module builds one kind of request together with a decoder
+//! for its reply, so the caller receives a value of the matching type. The variants of
+//! [`GroupRequest`], and the operations that they contain, document what each request does.
 
 use super::kafka::{
     self, Assigned, Generation, Heartbeat, Opaque, Partitions, Share, Subscription,
@@ -25,9 +26,9 @@ use uuid::Uuid;
 /// A request to a coordinator, whose reply is an `R`.
 #[derive(Debug)]
 pub struct Request<R> {
-    /// What is sent to the coordinator.
+    /// The request in the form in which it is sent to the coordinator.
     pub envelope: GroupRequest,
-    /// Decodes what the coordinator sends back.
+    /// Converts the coordinator's reply to an `R`.
     pub decoder: Decoder<R>,
 }
 
@@ -49,22 +50,23 @@ impl<R> Clone for Request<R> {
     }
 }
 
-/// Relays a request for someone else, and leaves its reply in the envelope.
+/// Wraps a request that is only being relayed. The coordinator's reply is returned as a
+/// `GroupReply`, without being decoded.
 impl From<GroupRequest> for Request<GroupReply> {
     fn from(envelope: GroupRequest) -> Self {
         Self::new(envelope, Some)
     }
 }
 
-/// Takes the reply to one kind of request out of its envelope.
+/// Extracts the typed reply to one kind of request from a `GroupReply`.
 pub struct Decoder<R>(fn(GroupReply) -> Option<R>);
 
 impl<R> Decoder<R> {
-    /// Returns the reply in a coordinator's response.
+    /// Extracts the typed reply from a coordinator's response.
     ///
     /// # Errors
-    /// The coordinator's error. [`GroupError::Unknown`] if the response belongs to another kind of
-    /// request, which only a bug can cause.
+    /// Returns the coordinator's error, if any. Returns [`GroupError::Unknown`] if the response
+    /// belongs to another kind of request, which only a bug can cause.
     pub fn decode(self, response: Result<GroupReply, GroupError>) -> Result<R, GroupError> {
         (self.0)(response?).ok_or(GroupError::Unknown)
     }
@@ -78,7 +80,8 @@ impl<R> Clone for Decoder<R> {
 
 impl<R> Copy for Decoder<R> {}
 
-// The function's address is left out, so that the traces of a simulation are reproducible.
+// Implemented by hand to omit the address of the decoder function. Printing the address would make
+// simulation traces differ between runs.
 impl<R> fmt::Debug for Decoder<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Decoder")
@@ -93,7 +96,8 @@ pub fn join(join: JoinTopic) -> Request<Joined> {
     }
 }
 
-/// The decoder of [`join`], for callers that send joins among other requests.
+/// The decoder for the reply to [`join`]. It is public for callers that send join requests together
+/// with other kinds of request.
 pub const JOINED: Decoder<Joined> = Decoder(|reply| match reply {
     GroupReply::Joined(joined) => Some(joined),
     _ => None,
@@ -147,7 +151,8 @@ pub fn delete(group: GroupId) -> Request<()> {
     Request::new(GroupRequest::Delete { group }, done)
 }
 
-/// Tells the queues of a topic that its partitions now start at these offsets.
+/// Notifies a topic's work queues that records were purged. `log_starts` has the new first offset
+/// of each partition.
 pub fn purged(topic: TopicId, log_starts: Vec<(u32, Offset)>) -> Request<()> {
     Request::new(GroupRequest::Purged { topic, log_starts }, done)
 }
@@ -157,7 +162,7 @@ pub fn reset(group: GroupId, positions: Vec<(TopicId, u32, i64)>) -> Request<()>
     Request::new(GroupRequest::Reset { group, positions }, done)
 }
 
-/// Imports one entry of a backup.
+/// Imports a reader's saved progress in one partition from a backup.
 pub fn import(topic: TopicId, progress: Progress) -> Request<Result<(), TooManyRanges>> {
     Request::new(
         GroupRequest::Import { topic, progress },
@@ -235,8 +240,9 @@ pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTree
     )
 }
 
-/// Begins a step of a redrive. Returns the intent that the caller must complete, which may belong
-/// to another plan, or `None` if nothing in the plan is left to publish.
+/// Begins a step of a redrive. Returns the intent, which lists the batches that the caller must
+/// publish. If an earlier plan's intent is still open, that intent is returned instead. Returns
+/// `None` if all dead letters in the plan have already been redriven.
 pub fn begin_redrive(
     ledger: LedgerId,
     plan: Plan,
@@ -253,7 +259,8 @@ pub fn begin_redrive(
     )
 }
 
-/// Closes a redrive's intent. Returns `false` if it was already closed.
+/// Finishes a step of a redrive by closing its intent. Returns `false` if the intent was already
+/// closed.
 pub fn finish_redrive(ledger: LedgerId, intent: Uuid) -> Request<bool> {
     let operation = redrive::Operation::Finish(intent);
     Request::new(GroupRequest::Redrive { ledger, operation }, |reply| {
@@ -261,8 +268,8 @@ pub fn finish_redrive(ledger: LedgerId, intent: Uuid) -> Request<bool> {
     })
 }
 
-/// Joins a group whose members assign the work themselves. Returns `None` while the rebalance waits
-/// for other members.
+/// Joins a Kafka group in which one of the members computes the assignment. Returns `None` while
+/// the rebalance waits for other members.
 pub fn join_to_assign(group: GroupId, join: kafka::Join) -> Request<Option<Generation>> {
     let operation = kafka::Operation::Join(join);
     Request::new(GroupRequest::Kafka { group, operation }, generation)
@@ -274,8 +281,8 @@ pub fn await_join(group: GroupId, member: ConsumerId) -> Request<Option<Generati
     Request::new(GroupRequest::Kafka { group, operation }, generation)
 }
 
-/// Returns the protocol type, the assignor and the member's share, or `None` until the group leader
-/// has sent the shares.
+/// Returns the protocol type, the assignor and the member's assignment. Returns `None` until the
+/// group leader has sent the assignments in `shares`.
 pub fn sync(
     group: GroupId,
     member: ConsumerId,
@@ -293,7 +300,8 @@ pub fn sync(
     )
 }
 
-/// Renews the session of a member that assigns the work itself.
+/// Renews the session of a member of a Kafka group in which one of the members computes the
+/// assignment.
 pub fn heartbeat(group: GroupId, member: ConsumerId, generation: i32) -> Request<()> {
     let operation = kafka::Operation::Heartbeat(member, generation);
     Request::new(GroupRequest::Kafka { group, operation }, kafka_done)
@@ -356,7 +364,8 @@ pub fn init_producer(
     Request::new(GroupRequest::Transaction { id, operation }, next_producer)
 }
 
-/// Adds participants to a transaction, which begins if necessary. Returns its number.
+/// Adds partitions and groups to the producer's open transaction, and begins a transaction if none
+/// is open. Returns the transaction's number.
 pub fn add_participants(
     id: TransactionalId,
     producer: ProducerEpoch,
@@ -369,7 +378,8 @@ pub fn add_participants(
     )
 }
 
-/// Checks that participants belong to the open transaction, and returns its number.
+/// Checks that the given partitions and groups were added to the open transaction. Returns the
+/// transaction's number.
 pub fn verify_participants(
     id: TransactionalId,
     producer: ProducerEpoch,

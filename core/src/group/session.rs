@@ -7,7 +7,8 @@ use crate::Mono;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Session {
     pub(super) expires: Mono,
-    /// Whether the session is inherited, and its member has sent nothing but commits since.
+    /// Whether the session was inherited from a previous coordinator, and the member has not sent a
+    /// heartbeat or join request to this coordinator yet.
     awaits_heartbeat: bool,
 }
 
@@ -20,7 +21,7 @@ impl Session {
         }
     }
 
-    /// Returns the session of a Kafka member that the previous coordinator admitted.
+    /// Returns a new session for a Kafka member that joined under the previous coordinator.
     pub(super) fn inherited(now: Mono, timeout_ms: u64) -> Self {
         Self {
             expires: now + timeout_ms,
@@ -28,11 +29,12 @@ impl Session {
         }
     }
 
-    /// Renews the session for a commit, unless it is inherited.
+    /// Renews the session because the member committed an offset. A session that was inherited from
+    /// a previous coordinator is not renewed until the member has sent a heartbeat.
     ///
-    /// A Kafka client that has abandoned its membership because the coordinator hung still retries
-    /// its commits. If they renewed the old session, the client's next membership would have to
-    /// wait for a second session timeout.
+    /// When a coordinator hangs, a Kafka client abandons its membership and joins as a new member,
+    /// but it keeps retrying its old commits. If those commits renewed the old session, the new
+    /// member would have to wait for a second session timeout.
     pub(super) fn renew_by_commit(&mut self, now: Mono, timeout_ms: u64) {
         if !self.awaits_heartbeat {
             self.expires = now + timeout_ms;

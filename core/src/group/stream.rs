@@ -1,17 +1,19 @@
 //! The state of a streaming reader: its partitions, its read offsets, and which records count as
 //! processed.
 //!
-//! Events are sent in chunks, and the connection requests the next chunk once it has accepted the
-//! previous one. The only evidence that the client received an event is the event id with which it
-//! reconnects. So with automatic commits, a record counts as processed once a *later* chunk has
-//! been accepted, which shows that the connection was alive after the record was sent. A client
-//! that reconnects resumes after its last event, regardless of the committed offset. The exception
-//! is when another consumer has committed an offset in the meantime. The stream then resumes after
-//! that offset, because other consumers have continued from there.
+//! Events are sent in chunks. The connection requests the next chunk once it has accepted the
+//! previous chunk, but that does not prove that the client received it. The only proof is the event
+//! id that the client sends when it reconnects. With automatic commits, a record therefore counts
+//! as processed once a *later* chunk has been accepted. This shows that the connection was still
+//! alive after the record was sent.
 //!
-//! When a partition is being revoked, the stream stops reading it immediately. The partition is
-//! released with the next request to the coordinator, once the client has been notified and the
-//! records sent to the client are committed.
+//! A client that reconnects resumes after its last event, regardless of the committed offset. The
+//! exception is when another consumer has committed an offset in the meantime. The stream then
+//! resumes after that offset, because other consumers have continued from there.
+//!
+//! When a partition is being revoked, the stream stops reading it immediately. The stream then
+//! notifies the client, and commits the records that it has sent. The next request to the
+//! coordinator releases the partition.
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
@@ -37,8 +39,8 @@ pub struct Readable {
     pub committed: i64,
     /// Whether the offset was set by a client other than this consumer.
     pub by_other: bool,
-    /// Whether an offset was committed at all. It can be −1 if a consumer started there but
-    /// processed nothing.
+    /// Whether any offset has been committed for this partition. This can be true even if
+    /// `committed` is −1, when a consumer committed its start position without processing a record.
     pub is_set: bool,
 }
 
@@ -60,20 +62,21 @@ struct Position {
     committed: i64,
     /// Whether the start offset must be committed even though no record was processed.
     keep: bool,
-    /// The last offset that the client reported when it reconnected. It is kept here, and does not
-    /// count as processed, until that record is known to exist.
+    /// The offset of the last record that the client claimed to have received when it reconnected.
+    /// The offset does not count as processed until the partition is known to contain that record.
     claimed: Option<i64>,
     /// The last record that counts as processed. It may not be committed yet.
     finished: i64,
-    /// The last record in the chunks that the connection has accepted. `written` is the last record
-    /// of the chunk that is being written.
+    /// The offset of the last record in the chunks of events that the connection has accepted.
+    /// `written` is the offset of the last record in the chunk that is being written.
     taken: i64,
     written: i64,
     /// Set if the partition is being revoked. The value is whether the client has been notified.
     leaving: Option<bool>,
 }
 
-/// An event id. It holds the offset of the last event in each partition, and identifies the topic.
+/// The id of a stream event, which a client sends back when it reconnects. It holds the offset of
+/// the last event in each partition, and identifies the topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventId {
     /// The last offset of each partition (−1 for none).
@@ -148,8 +151,8 @@ pub struct Stream {
     /// later are read from their first record.
     partitions: u32,
     commits: Commits,
-    /// The last offsets that the client reported when it reconnected, for the partitions in which
-    /// the stream has not resumed yet.
+    /// The offset of the last record that the client received in each partition, as it reported
+    /// when it reconnected. An entry is kept until the stream resumes reading that partition.
     resumed: BTreeMap<u32, i64>,
     member_epoch: Option<u64>,
     places: BTreeMap<u32, Position>,
@@ -195,9 +198,11 @@ impl Stream {
         self.member_epoch
     }
 
-    /// Returns the membership state to send to the coordinator. Before the first join, returns
-    /// `None`, which starts a new membership. Calling this method also releases the revoked
-    /// partitions about which the client has been notified.
+    /// Returns the member epoch and the owned partitions, to be sent to the coordinator. Returns
+    /// `None` before the first join, and sending `None` starts a new membership.
+    ///
+    /// As a side effect, the stream releases each revoked partition if the client has been notified
+    /// of the revocation.
     pub fn held(&mut self) -> Option<Held> {
         self.places.retain(|_, place| place.leaving != Some(true));
         let owned = self.places.keys().copied().collect();
@@ -207,9 +212,12 @@ impl Stream {
         })
     }
 
-    /// Returns whether another member is waiting for a partition that this stream can release. If
-    /// so, [`Self::held`] must be sent immediately. Always `false` with manual commits, which gives
-    /// the client time to commit until the next membership renewal.
+    /// Returns whether the stream is ready to release a partition that another member is waiting
+    /// for. If so, the caller must send the result of [`Self::held`] to the coordinator
+    /// immediately.
+    ///
+    /// With manual commits, this is always `false`. The partition is then released at the next
+    /// regular membership renewal, so that the client has time to commit.
     pub fn is_giving_up(&self) -> bool {
         self.commits != Commits::Manual
             && self
@@ -262,8 +270,9 @@ impl Stream {
             .or(standing.is_set.then(|| behind(committed)));
         let claimed = has.filter(|_| self.commits == Commits::Auto);
         let finished = committed;
-        // Commit the start offset. Otherwise a member that takes over the partition would not know
-        // that this member started at the first record.
+        // If the stream starts at the first record and the group has no committed offset, commit
+        // the start offset. Otherwise a member that takes over the partition would not know that it
+        // must start at the first record.
         let keep = has == Some(-1) && !standing.is_set && self.commits != Commits::Never;
         Position {
             next,
@@ -277,7 +286,8 @@ impl Stream {
         }
     }
 
-    /// Returns the partitions that have no start offset yet, because nothing was committed there.
+    /// Returns the partitions for which the caller must still choose a start offset, because they
+    /// have no committed offset.
     pub fn unplaced(&self) -> Vec<u32> {
         let missing = self
             .places
@@ -286,10 +296,11 @@ impl Stream {
         missing.map(|(partition, _)| *partition).collect()
     }
 
-    /// Starts reading a partition from [`Self::unplaced`] at `from`. With `keep`, all earlier
-    /// records count as processed, so the start offset gets committed. Set `keep` if the start
-    /// offset would resolve differently later, such as the end of the log. A member that takes over
-    /// before any record is processed then starts at the same offset.
+    /// Sets `from` as the start offset of a partition that [`Self::unplaced`] returned.
+    ///
+    /// If `keep` is true, all earlier records count as processed, so the start offset is committed.
+    /// Set `keep` if the start position changes over time, as the end of the log does. If another
+    /// member takes over before any record is processed, it then starts at the same offset.
     pub fn begin(&mut self, partition: u32, from: Offset, keep: bool) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);
@@ -300,7 +311,7 @@ impl Stream {
         }
     }
 
-    /// Returns what to read: the partition, the next offset, and the committed offset.
+    /// Returns the partitions to read, as `(partition, next offset, committed offset)` tuples.
     pub fn cursors(&self) -> Vec<(u32, Offset, i64)> {
         let read = self
             .places
@@ -310,9 +321,11 @@ impl Stream {
             .collect()
     }
 
-    /// Records that the offsets below `end` are readable. The offset with which the client
-    /// reconnected counts as processed only once it is below `end`. Committing it earlier could
-    /// make the group skip records that are published later.
+    /// Records that the partition's offsets below `end` exist and are readable.
+    ///
+    /// The offset that the client reported when it reconnected counts as processed only once it is
+    /// below `end`. If an offset beyond the end of the log were committed, the group could skip
+    /// records that are published later.
     pub fn readable(&mut self, partition: u32, end: Offset) {
         if let Some(place) = self.places.get_mut(&partition)
             && let Some(offset) = place.claimed.filter(|offset| behind(*offset) <= end)
@@ -337,9 +350,9 @@ impl Stream {
         }
     }
 
-    /// Records that the connection has accepted the last chunk and wants another. Records from
-    /// earlier chunks now count as processed, and the client counts as notified of revoked
-    /// partitions.
+    /// Records that the connection has accepted the latest chunk of events and is ready for the
+    /// next chunk. With automatic commits, the records in all chunks before the latest now count as
+    /// processed. The client also counts as notified of any revoked partitions.
     pub fn taken(&mut self) {
         for place in self.places.values_mut() {
             if self.commits == Commits::Auto {
@@ -365,8 +378,8 @@ impl Stream {
             .collect()
     }
 
-    /// Returns whether records were sent that will count as processed once another chunk is
-    /// accepted.
+    /// Returns whether any record has been sent but does not count as processed yet, because the
+    /// connection must first accept a later chunk of events.
     pub fn is_waiting_to_finish(&self) -> bool {
         let open = |place: &Position| place.taken.max(place.written) > place.finished;
         self.commits == Commits::Auto && self.places.values().any(open)

@@ -1,9 +1,10 @@
 //! The coordinator's side of Kafka producer transactions.
 //!
-//! A transactional id has the same coordinator as a group of that name. Its transactions are
-//! numbered. A partition or a group accepts a transaction's first write only with the number that
-//! the coordinator issued for it, and remembers the number of the last transaction that ended. So a
-//! delayed write cannot reopen a transaction, and a duplicate marker cannot end the next one.
+//! A transactional id has the same coordinator as a group of that name. The coordinator gives each
+//! transaction a number. A partition or a group accepts the first write of a transaction only if it
+//! carries that number, and remembers the number of the last transaction that ended. As a result, a
+//! delayed write cannot reopen a transaction that has ended. Likewise, a duplicate commit or abort
+//! marker cannot end the following transaction.
 
 pub(super) mod entry;
 
@@ -17,12 +18,13 @@ pub const TIMEOUT_MS_MAX: u64 = 15 * 60_000;
 /// The time after which a transactional id without a transaction expires, in milliseconds. Kafka
 /// uses the same time.
 pub const ID_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
-/// How long a request waits for the markers of a decided transaction, in milliseconds.
+/// How long a request waits for a transaction's commit or abort markers to be written, in
+/// milliseconds.
 pub const WAIT_MS: u64 = 2_000;
 /// The maximum number of transactional ids in one partition of the internal topic.
 pub const IDS_MAX: usize = 20_000;
-/// The maximum number of transactional ids of one tenant in one partition of the internal topic, so
-/// that one tenant cannot exhaust the limit for all.
+/// The maximum number of transactional ids of one tenant in one partition of the internal topic.
+/// This prevents one tenant from using up all of `IDS_MAX`.
 pub const TENANT_IDS_MAX: usize = IDS_MAX / 10;
 /// The maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 10_000;
@@ -87,11 +89,13 @@ impl Participants {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
-    /// Fences earlier producers, after aborting their transaction. Returns [`Outcome::Producer`].
+    /// Starts a producer. Aborts any open transaction of this transactional id, and fences the
+    /// earlier producers that used the id. Returns [`Outcome::Producer`].
     Init {
         /// How long a transaction may stay open, in milliseconds, from 1 to [`TIMEOUT_MS_MAX`].
         timeout_ms: u64,
-        /// The current id and epoch of a running producer that requests a new epoch.
+        /// The producer's current id and epoch, if it is already running and only requests a new
+        /// epoch. `None` for a producer that has just started.
         current: Option<ProducerEpoch>,
         /// A random number below 2⁶³, which becomes the producer id of a new transactional id.
         random_id: u64,
@@ -102,9 +106,9 @@ pub enum Operation {
     /// Checks that all these participants were added to the open transaction. Returns
     /// [`Outcome::Member`].
     Verify(ProducerEpoch, Participants),
-    /// Commits or aborts the transaction. Returns [`Outcome::Producer`] once the markers are
-    /// written. If they take longer than [`WAIT_MS`], returns it without waiting further, provided
-    /// that the decision is durable.
+    /// Commits or aborts the transaction. Returns [`Outcome::Producer`] once the commit or abort
+    /// markers are written. If writing the markers takes longer than [`WAIT_MS`], the response is
+    /// sent as soon as the decision is durable.
     End {
         /// The requesting producer.
         producer: ProducerEpoch,
@@ -153,8 +157,9 @@ pub enum TransactionError {
     /// The previous transaction's markers are not written yet. The client should retry.
     #[error("the previous transaction is still being completed")]
     Concurrent,
-    /// No transaction is open, or the transaction lacks a participant, or it ended with the
-    /// opposite decision.
+    /// The request does not match the transaction's state. Either no transaction is open, a
+    /// partition or group was not added to the transaction, or the request would commit an aborted
+    /// transaction or abort a committed one.
     #[error("the request does not belong to an open transaction")]
     InvalidState,
     /// See [`TIMEOUT_MS_MAX`].
@@ -206,7 +211,8 @@ pub struct Description {
     pub participants: Participants,
 }
 
-/// A decided transaction whose markers must be written.
+/// A transaction that the coordinator has decided to commit or abort, and whose markers must now be
+/// written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
     pub id: TransactionalId,

@@ -1,5 +1,6 @@
-//! The ledgers of redriven dead letters: request handling, log records, and backup export and
-//! import.
+//! The coordinator's redrive ledgers. A redrive publishes dead letters to their original topic
+//! again, and a ledger records which dead letters have been redriven. This module handles requests
+//! to the ledgers, creates their log records, and exports and imports them for backups.
 
 use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
@@ -33,14 +34,16 @@ impl Ledgers {
             .map(|(id, ledger)| records::of_redrive(id, Some(&Change::Whole(ledger.clone()))))
     }
 
-    /// Deletes the ledgers that match `gone`, and returns their tombstones.
+    /// Deletes each ledger for whose id `gone` returns true. Returns the tombstone records that
+    /// write these deletions to the log.
     pub(super) fn forget(&mut self, gone: impl Fn(&LedgerId) -> bool) -> Vec<Record> {
         let ids: Vec<LedgerId> = self.0.keys().filter(|id| gone(id)).cloned().collect();
         ids.into_iter().map(|id| self.change(id, None)).collect()
     }
 
-    /// Deletes the ledgers of deleted dead-letter topics, and drops the intents that publish to
-    /// deleted topics.
+    /// Cleans up after topics are deleted. If a ledger's dead-letter topic was deleted, the ledger
+    /// is deleted. If a ledger has an open intent (an unfinished redrive step) that publishes to a
+    /// deleted topic, the intent is abandoned. Returns the log records for these changes.
     pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>) -> Vec<Record> {
         let mut records = self.forget(|id| deleted.contains(&id.dead_letter_topic));
         let is_stranded = |ledger: &Ledger| {
@@ -61,8 +64,9 @@ impl Ledgers {
         records
     }
 
-    /// Exports the redrive marks as progress entries of their dead-letter topics. Skips topics for
-    /// which `name_of` returns `None`.
+    /// Exports the offset ranges of redriven dead letters for a backup, as one `Progress` entry per
+    /// ledger and partition of the dead-letter topic. Skips topics for which `name_of` returns
+    /// `None`.
     pub(super) fn export(&self, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (id, ledger) in &self.0 {
@@ -98,8 +102,8 @@ impl Ledgers {
         outcome
     }
 
-    /// Merges the redrive marks from a backup into the marks for one partition of a dead-letter
-    /// topic.
+    /// Imports the offset ranges of redriven dead letters from a backup, for one partition of a
+    /// dead-letter topic. The ranges are merged with the ranges that the ledger already has.
     pub(super) fn import(
         &mut self,
         group: &GroupId,
@@ -163,7 +167,8 @@ mod tests {
         })
     }
 
-    /// Returns a coordinator that has redriven offset 5, and has an open intent for offset 7.
+    /// Returns a coordinator that has finished redriving the dead letter at offset 5, and has
+    /// started but not finished redriving the dead letter at offset 7.
     fn coordinator() -> Groups {
         let mut groups = Groups::new();
         groups

@@ -1,5 +1,6 @@
-//! The unit in which a coordinator commits. Every machine adds its log records to the next round,
-//! along with whatever must wait until those records are committed.
+//! Rounds, the batches in which a coordinator commits changes to its log. Each of the coordinator's
+//! state machines adds its log records to the next round. It also adds the responses and actions
+//! that must wait until those records are committed.
 
 use super::Action;
 use crate::control::Ticket;
@@ -9,20 +10,22 @@ use crate::group::work::DeadLetter;
 use crate::group::{GroupError, GroupReply};
 use crate::ids::GroupId;
 
-/// The records of one append, or one leadership confirmation, together with the responses that wait
-/// for it to complete.
+/// One batch of coordinator work: log records, and the responses that must wait until the records
+/// are committed. A round that has nothing to append only confirms that this broker is still the
+/// leader.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) records: Vec<Record>,
     pub(super) replies: Vec<HeldReply>,
-    /// Jobs to copy to the dead-letter topic once their dead-letter mark is committed. The mark
-    /// ensures that they are not delivered again.
+    /// Jobs to copy to the dead-letter topic after this round is committed. By then the log marks
+    /// these jobs as permanently failed, so they cannot be delivered to a worker again.
     pub(super) dead_letters: Vec<DeadLetter>,
-    /// Transactions that this round's records decide.
+    /// The transactions whose decision to commit or abort is among this round's records.
     pub(super) endings: Vec<Ending>,
     /// Abandoned groups that this round's records delete.
     pub(super) expired: Vec<GroupId>,
-    /// Whether the round is an append rather than only a leadership confirmation.
+    /// Whether the round appends records to the log. If false, the round only confirms that this
+    /// broker is still the leader.
     pub(super) appends: bool,
 }
 
@@ -35,8 +38,9 @@ impl Round {
             && self.endings.is_empty()
     }
 
-    /// Holds the response to an idempotent request. If the round fails, the client can simply
-    /// retry, so the outcome is never reported as unknown.
+    /// Queues the response to an idempotent request, to be sent when the round completes. If the
+    /// round fails, the client can safely retry the request, so its outcome is never reported as
+    /// unknown.
     pub(super) fn reply_idempotent(
         &mut self,
         ticket: Ticket,
@@ -50,12 +54,14 @@ impl Round {
     }
 }
 
-/// A response that is held until its round is committed or leadership is confirmed.
+/// A response that is not sent until its round completes. A round completes when its records are
+/// committed or, if it has none, when this broker's leadership is confirmed.
 #[derive(Debug)]
 pub(super) struct HeldReply {
     pub(super) ticket: Ticket,
     pub(super) result: Result<GroupReply, GroupError>,
-    /// Whether the request changed any state. If it did, a failed round makes its outcome unknown.
+    /// Whether the request changed any state. If it did and the round fails, the client is told
+    /// that the outcome of the request is unknown.
     pub(super) changes: bool,
 }
 

@@ -48,7 +48,7 @@ impl Rng {
 struct World {
     groups: Groups,
     log: Vec<Record>,
-    /// Where the log starts.
+    /// The index of the first record in `log` that has not been trimmed.
     start: usize,
     expired: Vec<GroupId>,
     endings: Vec<Ending>,
@@ -130,8 +130,9 @@ impl World {
         }
     }
 
-    /// Joins and fences the previous holder of the name. Returns the epoch, the assigned
-    /// partitions, and the partitions whose offset was committed by another consumer.
+    /// Joins the group as a new member named `consumer`, which fences any existing member with that
+    /// name. Returns the member epoch, the assigned partitions, and the partitions whose offset was
+    /// committed by another consumer.
     fn join_as_new(
         &mut self,
         now: Mono,
@@ -312,8 +313,8 @@ fn zombie_consumer_commit() {
         world.join_with(late, "a", 1, Some(held)),
         Err(GroupError::Fenced)
     );
-    // The stale commit is also rejected when the partition has no owner, and when a member with the
-    // same name owns it again.
+    // The commit with the old epoch must also be rejected in two more cases: while the partition
+    // has no owner, and after a new member named "a" has acquired the partition.
     let left = GroupRequest::Leave {
         group: group(),
         consumer: name("b"),
@@ -471,7 +472,8 @@ fn group_coordinator_failover_steals() {
     let mut world = World::default();
     let (epoch, given) = world.join_with(0, "a", 2, None).unwrap();
     world.commit(1, Some("a"), Some(epoch), 5).unwrap();
-    // The session would have expired long ago by the clock of either coordinator.
+    // Fail over long after the member's last request. The session would have expired by now if the
+    // new coordinator did not restart it.
     let now = 50 * GROUP_SESSION_MS;
     world.fail_over(now);
     assert_eq!(

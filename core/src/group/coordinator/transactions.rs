@@ -17,14 +17,16 @@ use crate::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The maximum number of requests that can wait for the markers of one transaction.
+/// The maximum number of requests that can wait for one transaction's commit or abort markers to be
+/// written.
 const PARKED_MAX: usize = 64;
 
 /// A request that has no response yet.
 #[derive(Debug)]
 struct Call {
     ticket: Ticket,
-    /// When the request stops waiting for markers.
+    /// The time at which the request stops waiting for the transaction's commit or abort markers to
+    /// be written.
     until: Mono,
     operation: Operation,
     /// The response to send once the markers are written. `None` if the request must be applied
@@ -33,8 +35,9 @@ struct Call {
 }
 
 impl Call {
-    /// Responds without waiting for the markers any longer. A decision is reported once it is
-    /// committed. The client of a blocked request must retry.
+    /// Responds to the request although the transaction's markers have not been written yet. If the
+    /// request has an outcome, that outcome is sent once the round is committed. Otherwise the
+    /// response is a `Concurrent` error, and the client must retry.
     fn stop_waiting(self, next: &mut Round) {
         let outcome = self.outcome.ok_or(TransactionError::Concurrent);
         next.reply_idempotent(self.ticket, reply(outcome));
@@ -53,7 +56,8 @@ pub(super) struct Transactions {
     /// the next tick. If a busy producer starts its next transaction before then, one write covers
     /// both changes.
     completed: BTreeSet<TransactionalId>,
-    /// The requests that wait for the markers of each id.
+    /// For each transactional id, the requests that are waiting for its commit or abort markers to
+    /// be written.
     parked: BTreeMap<TransactionalId, Vec<Call>>,
     /// The newest metadata.
     image: Option<Arc<Image>>,
@@ -72,8 +76,9 @@ impl Transactions {
         self.image = Some(Arc::clone(image));
     }
 
-    /// Handles a request. The response is sent with the next round, unless the request must wait
-    /// for markers. In that case it is parked for up to [`WAIT_MS`].
+    /// Handles a request. The response is normally sent when the round `next` completes. If the
+    /// request must wait until the transaction's commit or abort markers are written, it waits in
+    /// `parked` for up to [`WAIT_MS`].
     pub(super) fn request(
         &mut self,
         now: Mono,
@@ -113,8 +118,8 @@ impl Transactions {
         }
     }
 
-    /// Returns whether the operation adds a partition that this broker's image does not have yet.
-    /// Such a partition would look deleted when its marker is written.
+    /// Returns whether the operation adds a partition that is not in this broker's image yet. When
+    /// the transaction's markers are written, such a partition would be mistaken for a deleted one.
     fn is_ahead_of_image(&self, operation: &Operation) -> bool {
         let Operation::Add(_, added) = operation else {
             return false;
@@ -139,7 +144,8 @@ impl Transactions {
             return progress;
         }
 
-        // Only a producer that starts can create a transactional id.
+        // The transactional id does not exist. Only `Init`, which a producer sends when it starts,
+        // may create it.
         let Operation::Init {
             timeout_ms,
             random_id,
@@ -193,8 +199,9 @@ impl Transactions {
             if entry.is_incomplete() {
                 self.incomplete.insert(id.clone());
             }
-            // The markers wait for the round that commits the decision. Otherwise a new
-            // coordinator could decide differently after some of them have been written.
+            // Do not write the commit or abort markers until the decision is committed to the log.
+            // Otherwise some markers could be written before a failover, and the new coordinator
+            // could then make the opposite decision.
             if !was_decided {
                 next.endings.extend(ending(id, entry));
             }
@@ -202,7 +209,8 @@ impl Transactions {
         Some(result)
     }
 
-    /// Completes a transaction, and continues the requests that waited for its markers.
+    /// Completes a transaction after all its commit or abort markers have been written, and resumes
+    /// the requests that were waiting for those markers.
     pub(super) fn markers_written(
         &mut self,
         now: Mono,
@@ -214,7 +222,8 @@ impl Transactions {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
-        // A report about an earlier transaction must not complete the current one.
+        // Ignore the report if its marker belongs to an earlier transaction with this id. Such a
+        // report must not complete the current transaction.
         if entry.marker().is_none_or(|(awaited, _)| awaited != marker) {
             return;
         }
@@ -233,8 +242,8 @@ impl Transactions {
                     continue;
                 }
             };
-            // Markers are written only after the decision is committed, so this reply needs no
-            // further round.
+            // Respond immediately, without waiting for another commit. The decision is already
+            // committed to the log, because markers are written only after that.
             actions.push(Action::Reply {
                 ticket: call.ticket,
                 result: reply(Ok(outcome)),
@@ -297,8 +306,8 @@ impl Transactions {
         };
     }
 
-    /// Takes over after the log is replayed, and returns the transactions whose markers may be
-    /// missing.
+    /// Resumes the transactions after a new coordinator has replayed the log. Returns the decided
+    /// transactions whose commit or abort markers may not have been written yet.
     pub(super) fn begin(&mut self, now: Mono) -> Vec<Ending> {
         self.entries
             .values_mut()

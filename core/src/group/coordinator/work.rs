@@ -26,8 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topic::{ScanConditions, Taker, Topic};
 
-/// The minimum time that a take request waits for jobs, in milliseconds. It is long enough for the
-/// coordinator to find a record whose publish was acknowledged before the request.
+/// The minimum time that a take request waits for jobs, in milliseconds. This gives the coordinator
+/// time to find any record that was published and acknowledged just before the request arrived.
 const NEWEST_MS: u64 = 50;
 
 /// Identifies a work queue by its group and topic.
@@ -50,7 +50,7 @@ impl QueueId {
     }
 }
 
-/// What a group's consumers, as opposed to its workers, are doing in a topic.
+/// Describes whether a group is using a topic as a consumer group rather than as a work queue.
 #[derive(Clone, Copy)]
 pub(super) struct ConsumerActivity {
     pub(super) is_reading: bool,
@@ -67,10 +67,12 @@ pub(super) struct Work {
     takers: usize,
     /// Whether the queues held too many records in memory at the last check.
     is_memory_full: bool,
-    /// The last delivery number that was used. All queues share this counter, so that it survives
-    /// the deletion of any queue and no receipt is issued twice.
+    /// The number of the most recent job delivery. Delivery numbers make receipts unique. All
+    /// queues share this counter, so that deleting a queue cannot reset it and cause a number to be
+    /// reused.
     deliveries: u64,
-    /// The number of scan restarts across all topics, used to number the scans.
+    /// Counts how often any topic has restarted the scan of its partitions for jobs. Each new scan
+    /// takes its number from this counter.
     scans: u64,
     /// The newest metadata.
     image: Option<Arc<Image>>,
@@ -85,8 +87,9 @@ impl Work {
         }
     }
 
-    /// Applies a worker's verdicts, which are the outcomes that it reports for its jobs. If the
-    /// worker also requests jobs, adds it to the waiting workers, for [`Self::serve`].
+    /// Handles a worker's request. First applies the verdicts, which are the outcomes that the
+    /// worker reports for its jobs. If the worker also requests new jobs, it is added to the
+    /// waiting workers, and [`Self::serve`] responds later.
     ///
     /// The request is idempotent, because a receipt takes effect only once.
     pub(super) fn request(
@@ -126,7 +129,8 @@ impl Work {
         self.takers += 1;
     }
 
-    /// Applies verdicts, and returns the receipts that are no longer valid.
+    /// Applies the outcomes that a worker reports for its jobs. Returns the receipts that were
+    /// rejected because they are no longer valid.
     fn apply_verdicts(&mut self, now: Mono, id: &QueueId, verdicts: &Verdicts) -> Vec<Receipt> {
         let topic = self.topics.entry(id.clone()).or_default();
 
@@ -154,7 +158,8 @@ impl Work {
         let queues = self.topics.values().flat_map(|topic| topic.queues.values());
         self.is_memory_full = queues.map(Queue::weight).sum::<usize>() > WORK_WEIGHT_MAX;
 
-        // Drop the state of empty topics on which workers waited but never received a job.
+        // A worker that waits on an empty topic creates in-memory state that is never written to
+        // the log. Drop such state once no worker is waiting.
         self.topics.retain(|_, topic| !topic.is_forgotten());
     }
 
@@ -186,8 +191,9 @@ impl Work {
         }
         next.dead_letters.extend(topic.take_dead_letters(id));
 
-        // The responses wait for the round that logs the reservations. So a new coordinator never
-        // delivers a job that a worker still holds.
+        // Delivering a job reserves it for the worker. The responses are sent only after the
+        // reservations are committed to the log, so that a new coordinator never delivers a job
+        // that a worker still holds.
         let mut served = topic.deliver(now, conditions, &mut self.deliveries);
         served.extend(topic.time_out_takers(now));
         self.takers -= served.len();
@@ -203,7 +209,8 @@ impl Work {
             next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
         }
 
-        // Scan last, because only the workers that are still waiting need more jobs.
+        // Scan the partitions for more jobs only after delivering the known jobs, because a scan is
+        // needed only if workers are still waiting.
         let mut peeks = topic.peek(id, conditions.is_memory_full);
         if is_compacted {
             peeks.extend(topic.probe(now, id));
@@ -218,7 +225,8 @@ impl Work {
         }
     }
 
-    /// Applies the result of a peek. `found` is `None` if the peek failed.
+    /// Applies the result of a peek, which is a read of offsets and key hashes from a partition.
+    /// `found` is `None` if the read failed.
     pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
         let id = QueueId::new(&peek.group, peek.place.topic);
         let Some(topic) = self.topics.get_mut(&id) else {
@@ -232,7 +240,7 @@ impl Work {
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Probe, None) => return,
-            // A newer scan has replaced this one.
+            // Ignore the result if it belongs to an earlier scan of the topic.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => queue.found(peek.from, found, ordered),
             (Purpose::Scan(_), None) => queue.not_found(),
@@ -297,12 +305,15 @@ impl Work {
     ) -> Result<(), GroupError> {
         let name = self.entry(id.topic).map(|entry| entry.name.clone());
         if name.is_none() && self.image.is_some() {
-            // The change must apply on top of the settings that the topic inherits, which are
-            // unknown until the image has the topic.
+            // The topic is not in this broker's image yet. It may inherit settings from a deleted
+            // topic with the same name, and the change must be applied on top of those settings. So
+            // reject the request until the image has the topic.
             return Err(GroupError::Unavailable);
         }
 
-        // A request that only resumes the group must not turn a consumer group into a work queue.
+        // Storing settings creates a work queue. If the group is a consumer group, reject a request
+        // that only sets `paused: false`, so that the request does not turn the group into a work
+        // queue.
         let resume = SettingsChange {
             paused: Some(false),
             ..SettingsChange::default()
@@ -371,8 +382,8 @@ impl Work {
         }
     }
 
-    /// Checks that a group may read a topic as a consumer group. Fails if the group uses the topic
-    /// as a work queue, or has paused it.
+    /// Checks that a group may read a topic as a consumer group. Fails if the group has waiting
+    /// workers or open jobs in the topic, or if the group's work queue for the topic is paused.
     pub(super) fn admit_consumer(&self, group: &GroupId, topic: TopicId) -> Result<(), GroupError> {
         let Some(topic) = self.topics.get(&QueueId::new(group, topic)) else {
             return Ok(());
@@ -427,8 +438,8 @@ impl Work {
         }
     }
 
-    /// Deletes the queues and settings that match `is_deleted`, and tells their waiting workers to
-    /// retry.
+    /// Deletes the queues and settings that match `is_deleted`. Workers that are waiting on these
+    /// queues receive an `Unavailable` error, so that they retry.
     pub(super) fn delete_topics(
         &mut self,
         is_deleted: impl Fn(&QueueId) -> bool,

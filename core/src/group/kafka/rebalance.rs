@@ -1,9 +1,10 @@
-//! A group whose members assign the work themselves, as in Kafka's classic protocol.
+//! A group in which one of the members computes the assignment, as in Kafka's classic protocol.
 //!
-//! Every change starts a rebalance. All members rejoin, and the group leader receives every
-//! member's assignor input and returns every member's share. A member that is waiting for other
-//! members polls repeatedly, which also renews its session. So no request blocks in this module,
-//! and timeouts are checked when the next request arrives.
+//! Every change starts a rebalance, in which all members rejoin. The group leader then receives the
+//! metadata of every member, and returns an assignment (a share) for each member.
+//!
+//! No request blocks in this module. A member that must wait for other members polls repeatedly,
+//! which also renews its session. Timeouts are checked when the next request arrives.
 
 use super::{
     Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split,
@@ -17,8 +18,8 @@ use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum total size of all member records, in bytes. A group description includes all of this
-/// data, and must fit in one frame of a link.
+/// The maximum total size of the log records of a group's members, in bytes. A description of the
+/// group includes all of this data, and must fit in one frame on a link between brokers.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 
 /// The log record of the group itself, without its members.
@@ -30,7 +31,7 @@ pub(in crate::group) struct Header {
     protocol: String,
     /// The leader's name.
     leader: Option<ConsumerId>,
-    /// Whether the members' shares are those of this generation.
+    /// Whether the assignments stored with the members were computed for the current generation.
     is_assigned: bool,
 }
 
@@ -45,7 +46,8 @@ pub(in crate::group) struct Member {
     /// Whether the member has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
-    /// Whether the member has yet to receive the join response for the generation that it joined.
+    /// Whether the rebalance that the member joined has completed, but the member has not received
+    /// its join response yet.
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
@@ -60,7 +62,8 @@ pub(in crate::group) struct Group {
     header: Header,
     /// Keyed by member name. A static member's name is its instance id.
     members: BTreeMap<ConsumerId, Member>,
-    /// When the current state stops waiting for members.
+    /// The time at which the current phase of the rebalance times out. Members that have not sent
+    /// their request by then are removed.
     deadline: Mono,
     /// The header as last written to the log. `changed` lists the members whose log records are out
     /// of date.
@@ -194,23 +197,26 @@ impl Group {
         self.await_join(now, &id)
     }
 
-    /// Returns whether a known member's join needs no rebalance.
+    /// Returns whether an existing member can rejoin without starting a rebalance. `before` is the
+    /// member's stored state, and `after` is its state according to the join request.
     fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
         let is_stable = self.header.state == State::Stable;
         if before.profile.id != after.profile.id {
-            // A static member was restarted and has a new member id. Unless the group is stable, it
-            // must rebalance, because a leader that is still computing the assignment would use the
-            // old id.
+            // A static member was restarted and has a new member id. If the group is not stable, a
+            // rebalance is needed, because the leader may be computing an assignment for the old
+            // id.
             return is_stable && after.input(&self.header.protocol).is_some();
         }
-        // The leader of a stable group rejoins to request a new assignment. Any other member may be
-        // rejoining only because a response was lost.
+        // When the leader of a stable group rejoins, it is requesting a new assignment, so a
+        // rebalance is needed. In all other cases, a member with unchanged protocols may only be
+        // retrying after a lost response.
         let is_leader = self.header.leader == Some(split(&after.profile.id).0);
         before.protocols == after.protocols && !(is_stable && is_leader)
     }
 
-    /// Returns the outcome of a member's join. The member receives the generation that it joined
-    /// even if the next rebalance has begun, because its share may revoke partitions.
+    /// Returns the outcome of a member's join. Even if the next rebalance has already begun, the
+    /// member first receives the generation that it joined. The member needs its assignment from
+    /// that generation, because the assignment may revoke some of its partitions.
     pub(in crate::group) fn await_join(
         &mut self,
         now: Mono,
@@ -256,9 +262,9 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<Outcome, GroupError> {
         match self.heartbeat(now, (id, generation)) {
-            // A leader that has revoked partitions rejoins immediately, which starts the next
-            // rebalance before the other members have polled for their shares. Those members must
-            // still receive their shares.
+            // A leader whose own partitions were revoked rejoins immediately. That can start the
+            // next rebalance before the other members have fetched their assignments. Ignore the
+            // rebalance here, so that those members still receive their assignments.
             Err(GroupError::Rebalancing) if self.header.is_assigned => {}
             checked => checked?,
         }
@@ -309,8 +315,9 @@ impl Group {
         self.check(generation, State::Preparing)
     }
 
-    /// Checks that a member may commit. Commits are allowed before the member rejoins, but not
-    /// while the group waits for the new assignment.
+    /// Checks that a member may commit offsets. During a rebalance, commits are allowed while the
+    /// group waits for its members to rejoin, but not while it waits for the leader's new
+    /// assignment.
     pub(in crate::group) fn may_commit(
         &mut self,
         now: Mono,
@@ -440,9 +447,10 @@ impl Group {
 
     /// Returns the log records for all changes.
     ///
-    /// The coordinator may fail after writing any of these records, so their order matters. A
-    /// header in the `Stable` state is written after all shares. A header in any other state is
-    /// written before the records that add or remove members.
+    /// The coordinator may fail after writing any of these records, so their order matters. If the
+    /// group is `Stable`, its header record is written last, after the member records that hold the
+    /// assignments. In any other state, the header record is written first, before the records that
+    /// add or remove members.
     pub(in crate::group) fn take_changes(&mut self, group: &GroupId) -> Vec<Record> {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let mut all: Vec<_> = changed
@@ -471,7 +479,8 @@ impl Group {
         members.chain([records::of_rebalance(group, Some(&self.header))])
     }
 
-    /// Returns whether a member has a partition of a topic, or may be about to get one.
+    /// Returns whether any member may be reading the topic. That is the case if a member is
+    /// assigned one of the topic's partitions, or if a rebalance is in progress.
     pub(in crate::group) fn may_read(&self, topic: TopicId) -> bool {
         let mut partitions = self
             .members

@@ -1,7 +1,8 @@
-//! Balancing across topics, for members whose assignors request it.
+//! Balances the total number of partitions per member across topics, for members whose assignors
+//! request this.
 //!
-//! Within a topic, shares differ by at most one partition. This module only chooses which members
-//! get the larger shares.
+//! Within one topic, the members' partition counts differ by at most one. This module only chooses
+//! which members get the extra partition.
 
 use super::{Membership, Sharing};
 use crate::group::kafka::RANGE;
@@ -9,8 +10,9 @@ use crate::ids::{ConsumerId, TopicId};
 use std::collections::BTreeMap;
 
 impl Membership {
-    /// Returns whether all members of a topic prefer equal totals across topics to having the same
-    /// partition numbers in each topic.
+    /// Returns whether the topic takes part in balancing across topics. It does if all its members
+    /// are Kafka clients with an assignor other than `range`. The `range` assignor instead gives a
+    /// member the same partition numbers in each topic.
     pub(super) fn is_spread(&self, sharing: &Sharing) -> bool {
         let spreads = |name| {
             self.kafka
@@ -20,7 +22,8 @@ impl Membership {
         sharing.members.keys().all(spreads)
     }
 
-    /// Moves partitions in the target until no move would make the members' totals more even.
+    /// Moves partitions between members in the target assignment, until no move would make the
+    /// members' total partition counts more equal.
     pub(super) fn spread(&mut self) {
         let topics = self
             .topics
@@ -38,7 +41,8 @@ impl Membership {
         {
             *totals.entry(name.clone()).or_default() += 1;
         }
-        // Each move lowers the sum of the squared totals, so the loop terminates.
+        // The loop terminates, because each move lowers the sum of the squares of the members'
+        // partition counts.
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for topic in &topics {
@@ -79,7 +83,8 @@ impl Sharing {
         if most <= fewest + 1 {
             return None;
         }
-        // Prefer a partition that the member does not read yet, because moving it costs nothing.
+        // Prefer to move a partition that the member `from` has not started to read, because that
+        // member then has nothing to release.
         let candidates = self
             .target
             .iter()

@@ -1,9 +1,10 @@
-//! Members that use Kafka's consumer protocol (KIP-848). One heartbeat joins all topics, and
-//! reports the partitions that the member still reads.
+//! Members that use Kafka's consumer protocol (KIP-848). A single heartbeat joins all of a member's
+//! topics, and reports the partitions that the member still reads.
 //!
-//! A partition is released in two steps. First, a response omits it from the member's assignment.
-//! Then a later heartbeat no longer lists it. The second step alone is not enough, because a
-//! heartbeat also omits assigned partitions that the member has not started to read yet (G1).
+//! A partition is released in two steps. First, the coordinator omits the partition from the
+//! assignment in a response. Then the member omits the partition from a later heartbeat. The second
+//! step alone does not prove a release, because a member also omits assigned partitions that it has
+//! not started to read yet (G1).
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
@@ -16,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The session timeout, in milliseconds. Clients of this protocol do not choose it.
 pub(in crate::group) const SESSION_MS: u64 = 45_000;
-/// The epoch with which a static member leaves temporarily, keeping its partitions.
+/// The special member epoch that a static member sends to leave the group temporarily and keep its
+/// partitions.
 const AWAY: i32 = -2;
 
 /// A member that uses the consumer protocol.
@@ -108,8 +110,9 @@ impl Membership {
                 return Ok(left);
             }
             _ => {
-                // Insert the member first. Its assignor must be known while it joins, and it must
-                // stay a member even without topics.
+                // Insert the member before joining its topics, for two reasons. The member's
+                // assignor is needed to compute the assignment, and the member must stay in the
+                // group even if it has no topics.
                 let member = KafkaMember {
                     profile: profile.clone(),
                     subscriber: Some(Subscriber::default()),
@@ -159,8 +162,8 @@ impl Membership {
                 GroupError::UnknownMember
             });
         };
-        // An older epoch from the same membership is accepted, because it only means that a
-        // response was lost.
+        // Accept any epoch since the member joined, not only the newest. An older epoch only means
+        // that the member did not receive a response.
         let is_current =
             |epoch| !subscriber.is_away && (subscriber.joined..=subscriber.epoch).contains(&epoch);
         if u64::try_from(heartbeat.epoch).is_ok_and(|epoch| !is_current(epoch)) {
@@ -216,7 +219,8 @@ impl Membership {
                 continue;
             }
             has_new_topic |= member.is_none();
-            // Without `owned`, the membership is only renewed.
+            // If the member no longer subscribes to this topic, `owned` is `None`. The join then
+            // only renews the session, and neither assigns nor releases partitions.
             let held = member.map(|_| Held {
                 member_epoch: subscriber.epoch,
                 owned: count.map(|_| holds),
@@ -249,11 +253,11 @@ impl Membership {
         Ok(self.assigned(now, name, subscriber))
     }
 
-    /// Returns the response to a heartbeat, and starts or stops the timeout for releasing
-    /// partitions.
+    /// Returns the response to a heartbeat. Also sets the deadline for the member to release its
+    /// revoked partitions, or clears the deadline if none are left.
     ///
-    /// Every response includes the partitions, because the previous response may have been lost
-    /// between two brokers.
+    /// Every response includes the full assignment, because the previous response may have been
+    /// lost between two brokers.
     fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> Outcome {
         let told = subscriber
             .told

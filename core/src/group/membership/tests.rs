@@ -158,7 +158,8 @@ proptest! {
             let Some(sharing) = world.membership.topics.get(&TOPIC) else { continue };
             for (no, client) in world.clients.iter().enumerate() {
                 let Some(own) = sharing.members.get(&name(no)) else { continue };
-                // Skip a session that belongs to a different process with the same name.
+                // Check the client only if the current session is its own, rather than the session
+                // of a newer process with the same name.
                 if client.epoch.is_some_and(|epoch| (own.epoch..).contains(&epoch)) {
                     for partition in &client.owned {
                         prop_assert!(own.assigned.contains_key(partition), "{} took {partition} away", no);
@@ -194,7 +195,8 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
     let mut epochs = 0;
     let name = |no: usize| ConsumerId::try_from(format!("{}{no}", "m".repeat(240))).unwrap();
     let length = |membership: &Membership| serde_json::to_vec(membership).unwrap().len();
-    // Insert most members directly, because each join iterates over all members.
+    // Insert most members directly instead of joining them. Joining would be slow, because each
+    // join iterates over all members.
     let member = |no| {
         (
             name(no),
@@ -234,7 +236,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
     assert!(length(&membership) < GROUP_RECORD_BYTES_MAX);
 }
 
-/// Two consumers that may have the same name.
+/// A group for testing two consumer processes that use the same member name.
 struct Namesakes {
     membership: Membership,
     epochs: u64,
@@ -332,8 +334,9 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
         "it joins again, as ever"
     );
     assert_eq!(group.join(None, None, false), Ok(named));
-    // A stream from an older client, which sends no instance id, starts a new membership. The newer
-    // client must then fail instead of competing for the name.
+    // An older client, which sends no instance id, opens a stream under the same name and so starts
+    // a new membership. The client with the instance id must then get an error, instead of taking
+    // the name back.
     group.join(None, None, true).unwrap();
     assert_eq!(
         group.join(Some("one"), Some(named), false),
@@ -341,7 +344,8 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
     );
 }
 
-/// Members that behave like Kafka clients: they rejoin with their last assignment.
+/// A group whose members behave like Kafka clients: each member sends its last assignment when it
+/// rejoins.
 #[derive(Default)]
 struct Group {
     membership: Membership,
@@ -393,8 +397,8 @@ proptest! {
                 false => group.join(member, if first { TOPIC } else { other }, None),
             }
         }
-        // Each member releases the partitions whose target owner is another member, and then
-        // acquires the free partitions.
+        // Let all members rejoin several times so that the assignment converges. Each member first
+        // releases the partitions that must move, and their target owners then acquire them.
         for member in (0..4).cycle().take(24) {
             group.join(member, TOPIC, None);
             group.join(member, other, None);
@@ -454,7 +458,8 @@ fn a_member_may_be_silent_for_as_long_as_it_asked() {
             .map(|all| all.members.len())
             .sum::<usize>()
     };
-    // The timeouts also apply after another broker has taken over the group.
+    // Simulate a coordinator failover by serializing and restoring the membership. Each member's
+    // session timeout must still apply afterwards.
     group.membership =
         serde_json::from_slice(&serde_json::to_vec(&group.membership).unwrap()).unwrap();
     group.membership.restart_sessions(0);

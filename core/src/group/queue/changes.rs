@@ -1,6 +1,6 @@
-//! The format of a queue in its coordinator's log. One record holds either the changes of one
-//! append or the full state. If many jobs have different errors, further records follow that hold
-//! only errors.
+//! The format in which a work queue is stored in its coordinator's log. Each record holds either
+//! the queue's full state or the changes since the previous record. If the jobs' error messages do
+//! not fit in one record, additional records follow that hold only error messages.
 
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -23,8 +23,8 @@ pub(in crate::group) struct Changes {
     /// The number of the last delivery, if the other fields do not imply it.
     #[serde(rename = "n", skip_serializing_if = "Option::is_none")]
     deliveries: Option<u64>,
-    /// The number of the first delivery, set only in a full-state record. Older brokers ignore this
-    /// field and the next.
+    /// The number of the queue's first delivery. Set only in a record that holds the full state.
+    /// Brokers of older versions ignore this field and `skipped`.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
     /// Two running totals of skipped records: those that the filter excluded, and those that are
@@ -34,20 +34,23 @@ pub(in crate::group) struct Changes {
     /// Runs of finished records: first offset and count.
     #[serde(rename = "d", skip_serializing_if = "Vec::is_empty")]
     done: Vec<(Offset, u64)>,
-    /// Runs of jobs in flight: first offset, count, the first job's delivery number, and attempt.
+    /// Runs of consecutive jobs in flight. Each tuple holds the first offset, the number of jobs,
+    /// the first job's delivery number, and the attempt number that the jobs share.
     #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
     out: Vec<(Offset, u64, u64, u32)>,
     /// Jobs waiting for a retry: offset, delivery number, attempts, remaining wait in milliseconds,
     /// and whether the job must be delivered on its own.
     #[serde(rename = "w", skip_serializing_if = "Vec::is_empty")]
     waiting: Vec<(Offset, u64, u32, u64, bool)>,
-    /// Jobs waiting to be dead-lettered: offset, delivery number, attempts, reason, and whether a
-    /// worker requested it. Only the first [`ERRORS_PER_RECORD`] jobs repeat their reason here, for
-    /// brokers that do not read `errors`.
+    /// Jobs waiting to be dead-lettered. Each tuple holds the offset, the delivery number, the
+    /// number of attempts, the reason, and whether a worker requested the dead-lettering.
+    ///
+    /// The reasons are also stored in `errors`. They are repeated here for older brokers that do
+    /// not read that field, but only for the first [`ERRORS_PER_RECORD`] jobs.
     #[serde(rename = "x", skip_serializing_if = "Vec::is_empty")]
     dying: Vec<(Offset, u64, u32, String, bool)>,
-    /// The last errors of jobs: each text with the offsets of the jobs that have it. Older brokers
-    /// ignore this field.
+    /// The last error of each job, as pairs of an error message and the offsets of the jobs that
+    /// failed with that message. Brokers of older versions ignore this field.
     #[serde(rename = "e", skip_serializing_if = "Vec::is_empty")]
     errors: Vec<(String, Vec<Offset>)>,
 }
@@ -91,7 +94,8 @@ impl Changes {
         }
     }
 
-    /// Adds the errors of these jobs, and returns as many records as are needed to hold them.
+    /// Adds the error messages of `jobs` to this record. Returns this record, followed by
+    /// additional records if the messages do not all fit in it.
     fn with_errors<'a>(self, jobs: impl Iterator<Item = (&'a Offset, &'a Open)>) -> Vec<Self> {
         let mut records = Vec::new();
         let mut last = self;
@@ -120,7 +124,8 @@ impl Queue {
         }
         let new_errors = std::mem::take(&mut self.new_errors);
         if !std::mem::replace(&mut self.logged, true) {
-            // The first record holds the full state, which includes where the queue started.
+            // The queue has no log record yet. Write its full state instead of only the changes, so
+            // that the log also has the offset at which the queue started.
             self.changed.clear();
             self.finished.clear();
             return self.whole(now);
@@ -168,14 +173,14 @@ impl Queue {
         all.with_errors(self.open.iter())
     }
 
-    /// Applies a log record that is `age_ms` old. Until [`Queue::begin`] is called, all deadlines
-    /// are relative to 0.
+    /// Applies a log record that was written `age_ms` milliseconds ago. Deadlines are stored as if
+    /// the current time were 0, until [`Queue::begin`] adds the real time.
     pub(in crate::group) fn replay(&mut self, changes: Changes, age_ms: u64) {
         let mut before = BTreeMap::new();
         if changes.whole {
             before = std::mem::take(&mut self.open);
-            // An older coordinator does not store its first delivery number, so assume 0 if there
-            // was any delivery.
+            // Records written by older versions lack the number of the first delivery. If the queue
+            // has had any delivery, use 0 as that number.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
             *self = Self {
                 first_delivery: changes.first_delivery.or(unknown),
@@ -219,8 +224,9 @@ impl Queue {
             }
         }
 
-        // Keep the errors from before this full-state record. The coordinator may have failed
-        // before it wrote the follow-up records that hold the remaining errors.
+        // If a job has no error message now, restore the message that it had before this full-state
+        // record. Some messages are stored in follow-up records, and the coordinator may have
+        // failed before it wrote them.
         for (offset, earlier) in before {
             if let Some(open) = self
                 .open

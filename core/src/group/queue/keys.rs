@@ -1,8 +1,9 @@
-//! Per-key ordering: only one record of a key is delivered at a time. Records are ordered by offset
-//! within a partition, and by timestamp across partitions.
+//! Per-key ordering: only one record with a given key is delivered at a time. Records are ordered
+//! by offset within a partition, and by timestamp across partitions.
 //!
-//! A key can be in two partitions after partitions were added to its topic. Each queue orders its
-//! own records, and [`KeyOrder`] lets only one of the queues proceed.
+//! After partitions are added to a topic, records with the same key can be in two partitions. The
+//! queue of each partition orders its own records. For each key, [`KeyOrder`] selects the one queue
+//! that may deliver next.
 
 use super::Queue;
 use crate::ids::Offset;
@@ -21,16 +22,19 @@ pub(super) struct Keyed {
 /// The unfinished records of one key in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Key {
-    /// The number of open records. It exceeds one only if the group was previously unordered.
+    /// The number of records with this key that are delivered but not finished. It can exceed one
+    /// only if they were delivered before ordering by key was enabled.
     pub(super) open: u32,
     /// The record that may be delivered next, with its timestamp.
     free: Option<(Offset, u64)>,
-    /// The records that wait behind the key's free or open record.
+    /// The records that must wait until an earlier record with this key is finished, each as offset
+    /// and timestamp.
     held: VecDeque<(Offset, u64)>,
 }
 
-/// A partition's claim to deliver the next record of a key. If several partitions have the key, the
-/// lowest claim wins.
+/// A partition's priority for delivering the next record of a key. If several partitions have
+/// records with the key, the partition with the lowest value goes first. `Open` sorts lowest,
+/// followed by the oldest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Open,
@@ -59,7 +63,8 @@ impl Queue {
         self.touched.push(key);
     }
 
-    /// Removes a record from the free set, counts it as open, and returns its key.
+    /// Removes a record from the records that are ready for delivery (`free`), and increments its
+    /// key's count of open records. Returns the key's hash, or `None` if the record has no key.
     pub(super) fn take_free(&mut self, offset: Offset) -> Option<u64> {
         let key = self.free.remove(&offset).flatten()?.key;
         self.keys.get_mut(&key)?.free = None;
@@ -82,7 +87,8 @@ impl Queue {
         self.keys.get(&key)?.held.back().map(|(offset, _)| *offset)
     }
 
-    /// Makes the next record of a key free, unless the key already has a free or open record.
+    /// Makes the next record of a key ready for delivery (free). Does nothing if another record
+    /// with that key is already ready, or has been delivered and is not finished.
     fn promote(&mut self, key: u64) {
         let idle = self
             .keys
@@ -107,7 +113,8 @@ impl Queue {
         self.keys.remove(&key);
     }
 
-    /// Moves the free record of a key back to the held records.
+    /// Holds back the record of a key that was ready for delivery, by moving it from `free` to the
+    /// front of the key's `held` records.
     fn demote(&mut self, key: u64) {
         let Some(records) = self.keys.get_mut(&key) else {
             return;
@@ -120,7 +127,8 @@ impl Queue {
         self.free.remove(&offset);
     }
 
-    /// Drops the free records before `start`. All records before `start` are already finished.
+    /// Removes the records before `start` from the records that are ready for delivery. The caller
+    /// must already have marked all records before `start` as finished.
     pub(super) fn drop_free_before(&mut self, start: Offset) {
         while let Some(first) = self.free.first_entry().filter(|first| *first.key() < start) {
             if let Some(Keyed { key, .. }) = first.remove() {
@@ -140,14 +148,15 @@ impl Queue {
     }
 }
 
-/// Which partitions of a topic have unfinished records of which keys.
+/// The `(key hash, partition)` pairs for which the partition has unfinished records with that key.
+/// Used to order each key's records across the partitions of a topic.
 #[derive(Debug, Default)]
 pub(in crate::group) struct KeyOrder(BTreeSet<(u64, u32)>);
 
 impl KeyOrder {
-    /// Ensures that each key has a free record in at most one partition: the partition that holds
-    /// the key's oldest record. While any record of the key is open, no partition has a free record
-    /// for that key.
+    /// Ensures that, for each key, only the partition with the key's oldest record has a record
+    /// ready for delivery. While a record with the key is delivered but not finished, no partition
+    /// has a record with that key ready.
     pub(in crate::group) fn settle(&mut self, queues: &mut BTreeMap<u32, Queue>) {
         if queues.len() < 2 {
             return queues.values_mut().for_each(|queue| queue.touched.clear());

@@ -7,14 +7,14 @@ use crate::backup::{JobRetry, Progress, QUEUE_RANGES_MAX};
 use crate::ids::Offset;
 use crate::limits::{WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
 
-/// The maximum size of the errors that a backup keeps for one partition, in bytes of JSON. The
-/// limit exists because an import must fit in one request. Only error texts with many JSON escape
-/// sequences reach it.
+/// The maximum total size of the error messages that a backup keeps for one partition, in bytes of
+/// JSON. The limit exists because the partition's data must fit in one request when it is imported.
+/// It is reached only if the messages contain many JSON escape sequences.
 const ERROR_BYTES_MAX: usize = 8 << 20;
 
 impl Queue {
-    /// Adds the queue's state to its group's progress. A job in flight is saved as if that delivery
-    /// had not happened.
+    /// Adds the queue's state to `to`, the partition's entry in a backup. A job in flight is saved
+    /// as if its current delivery had not happened.
     pub(in crate::group) fn export(&self, now: Mono, to: &mut Progress) {
         to.acknowledged = self
             .done
@@ -55,8 +55,8 @@ impl Queue {
                     .any(|retry| !self.is_finished(retry.offset)))
     }
 
-    /// Acknowledges the jobs that are acknowledged in a backup. Attempt counts are imported only
-    /// into a queue that has no state of its own.
+    /// Imports a queue's state from a backup. Jobs that are acknowledged in the backup are marked
+    /// as finished. Attempt counts are imported only if this queue has no stored state yet.
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
         let is_new = !self.is_logged();
         // Reset the scan first, so that closing a job does not unblock other jobs with its key.
@@ -88,7 +88,8 @@ impl Queue {
         }
         self.begun = true;
         self.seen = self.floor;
-        // Keys are ordered across partitions, so the topic restarts the other scans too.
+        // Make the topic restart the scans of its other partitions too, because keys are ordered
+        // across partitions.
         self.attached = false;
     }
 }

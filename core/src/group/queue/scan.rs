@@ -8,13 +8,14 @@ use crate::group::work::Found;
 use crate::ids::Offset;
 use crate::limits::{WORK_AHEAD_MIN, WORK_HELD_MAX};
 
-/// The interval between checks that failed records of a compacted partition still exist, in
-/// milliseconds.
+/// The interval, in milliseconds, between checks that compaction has not removed the records of
+/// failed jobs.
 const PROBE_MS: u64 = 1_000;
 
 impl Queue {
-    /// Returns the offset at which the next peek starts. Returns `None` if enough records are
-    /// known, a limit is reached, or a peek is in flight.
+    /// Returns the offset from which to continue scanning the partition. Returns `None` if no scan
+    /// should start now: enough records are already known, the queue is at its limit of open or
+    /// held-back records, or a scan request is in flight.
     pub(in crate::group) fn next_peek(&self) -> Option<Offset> {
         let wanted = self.free.len() < WORK_AHEAD_MIN || self.has_unknown_keys();
         (wanted && !self.is_peeking && !self.is_at_limit()).then_some(self.seen)
@@ -30,15 +31,19 @@ impl Queue {
         !self.caught_up && self.open.range(self.seen..).next().is_some()
     }
 
-    /// Returns the timestamp up to which the keys of this partition's unfinished records are known,
-    /// or `None` if there is no such timestamp.
+    /// Returns the timestamp up to which this partition's unfinished records have been scanned, so
+    /// that their keys are known. Returns `None` if there is no such timestamp.
     ///
-    /// Keyed records that are newer than this timestamp are held back in all partitions, because
-    /// this partition may still have an unscanned, older record with the same key. Once the scan
-    /// has reached the end of the log, it has seen all records that were published before
-    /// partitions were added, so nothing is held back. A stalled scan holds other partitions back
-    /// only if the topic is known to have gained partitions (`grown`). `crowded` means that the
-    /// coordinator has no memory for more records.
+    /// In all partitions, keyed records that are newer than this timestamp are held back. The
+    /// reason is that this partition may still have an older, unscanned record with the same key.
+    ///
+    /// In two cases, the result is `u64::MAX` and nothing is held back:
+    /// - The scan has reached the end of the log. It has then seen all records that were published
+    ///   before partitions were added to the topic.
+    /// - The scan is stalled, and the topic is not known to have gained partitions (`grown`).
+    ///
+    /// `crowded` means that the coordinator has no memory for more records, which can stall the
+    /// scan.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_at_limit() || (crowded && self.has_more());
         if self.caught_up || (stalled && !grown) {
@@ -47,8 +52,9 @@ impl Queue {
         self.seen_ms.filter(|_| !self.has_unknown_keys())
     }
 
-    /// Applies the result of a peek. A peek that did not start at the current scan offset belongs
-    /// to a previous coordinator, and is ignored.
+    /// Applies the result of a scan request (a peek) that started at offset `from`. If `from` is
+    /// not the current scan offset, a previous coordinator sent the request, and the result is
+    /// ignored.
     pub(in crate::group) fn found(&mut self, from: Offset, found: &Found, ordered: bool) {
         self.is_peeking = false;
         if from != self.seen {
@@ -57,8 +63,9 @@ impl Queue {
 
         self.at_end = !found.more;
         self.unreachable = false;
-        // Records without timestamps cannot be ordered across partitions. The scan then counts as
-        // caught up, so that it does not hold back other partitions.
+        // The scan is caught up when it reaches the end of the log. It also counts as caught up if
+        // the records have no timestamps. Such records cannot be ordered across partitions, so
+        // other partitions must not wait for them.
         self.caught_up |= !found.more || (found.times.is_empty() && !found.records.is_empty());
 
         if found.log_start > self.floor {
@@ -80,7 +87,8 @@ impl Queue {
                 continue;
             }
 
-            // The log does not store keys, so an open job learns its key from the scan.
+            // The coordinator's log does not store the keys of open jobs, so set an open job's key
+            // when the scan reaches its record.
             let key = key.filter(|_| ordered);
             if let Some(open) = self.open.get_mut(offset) {
                 open.key = key;
@@ -98,8 +106,8 @@ impl Queue {
         self.begun = true;
     }
 
-    /// Counts the records in these ranges that are neither finished nor open, so that a repeated
-    /// scan counts nothing twice.
+    /// Counts the records in `ranges` that are neither finished nor open. Excluding those records
+    /// ensures that a repeated scan does not count a record twice.
     fn count_new(&self, ranges: &[(Offset, Offset)]) -> u64 {
         let count = |(from, end): &(Offset, Offset)| {
             let from = self.floor.max(*from);
@@ -119,7 +127,7 @@ impl Queue {
         ranges.iter().map(count).sum()
     }
 
-    /// Records that a peek failed.
+    /// Records that a request to scan the partition has failed.
     pub(in crate::group) fn not_found(&mut self) {
         self.is_peeking = false;
         self.at_end = false;
@@ -131,8 +139,8 @@ impl Queue {
         !self.attached
     }
 
-    /// Discards all scan results, so that the scan restarts as it would on a new coordinator. This
-    /// is needed when there is a change in which records are selected or how they are ordered.
+    /// Discards all scan results, so that the scan restarts from the first unfinished record. This
+    /// is needed after a change that affects which records become jobs, or the order of the jobs.
     pub(in crate::group) fn reset_peek(&mut self) {
         self.is_peeking = false;
         self.at_end = false;
@@ -149,9 +157,9 @@ impl Queue {
         self.open.values_mut().for_each(|open| open.key = None);
     }
 
-    /// Returns the offset of the next failed record to probe, or `None` if no probe is due. A probe
-    /// checks that the record still exists. Only records that block a newer record with the same
-    /// key are probed.
+    /// Returns the offset of the next failed job whose record should be checked for existence, or
+    /// `None` if no such check (a probe) is due. Only jobs that block a newer record with the same
+    /// key are checked.
     pub(in crate::group) fn next_probe(&mut self, now: Mono) -> Option<Offset> {
         let (due, from) = self.probe;
         if now < due {
@@ -163,8 +171,9 @@ impl Queue {
         waiting.find_map(|(offset, _)| self.successor(*offset).map(|_| *offset))
     }
 
-    /// Applies the result of a probe, which is an unfiltered peek. Failed jobs that it did not find
-    /// cannot be retried, and are dead-lettered.
+    /// Applies the result of a probe, which reads the partition from offset `from` without a
+    /// filter. If the record of a failed job is missing from the range that was read, the job
+    /// cannot be retried and is dead-lettered.
     pub(in crate::group) fn probed(&mut self, from: Offset, found: &Found) {
         self.probe.1 = found.next;
         let exists = |offset: &Offset| {
@@ -182,8 +191,9 @@ impl Queue {
             .for_each(|(offset, attempts)| self.lose(offset, attempts));
     }
 
-    /// Marks a range that a peek did not return as finished: its records were compacted away or
-    /// filtered out. Open jobs in the range are left to finish normally.
+    /// Marks the offsets `from..end` as finished. The scan returned no records for these offsets,
+    /// because they were compacted away or filtered out. Open jobs in the range are not marked, and
+    /// finish normally.
     fn pass_over(&mut self, mut from: Offset, end: Offset) {
         if from >= end {
             return;

@@ -1,4 +1,5 @@
-//! State changes of open jobs, caused by workers' verdicts and by timeouts.
+//! State changes of jobs that are delivered but not finished. They are caused by timeouts, and by
+//! the outcomes (verdicts) that workers report.
 
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -15,11 +16,12 @@ pub(in crate::group) struct Dying {
     pub(in crate::group) reason: String,
     /// Whether a worker reported the job as permanently failed.
     pub(in crate::group) by_worker: bool,
-    /// A newer record with the same key.
+    /// The offset of a newer record with the same key. That record supplies the key for the dead
+    /// letter if compaction has removed the job's own record.
     pub(in crate::group) successor: Option<Offset>,
 }
 
-/// A worker's verdict on a job.
+/// The outcome that a worker reports for a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Handling<'a> {
     Done,
@@ -42,8 +44,9 @@ fn spread_ms(pause_ms: u64, offset: Offset) -> u64 {
 }
 
 impl Queue {
-    /// Applies a worker's verdict. Returns `false` if the job has been redelivered since, or is
-    /// being dead-lettered. Repeating a verdict changes nothing.
+    /// Applies the outcome that a worker reports for a job. Returns `false` if the receipt is no
+    /// longer valid, because the job was delivered again or is being dead-lettered. Reporting the
+    /// same outcome again changes nothing.
     pub(in crate::group) fn judge(
         &mut self,
         now: Mono,
@@ -55,8 +58,9 @@ impl Queue {
             offset, delivery, ..
         } = receipt;
 
-        // A repeated verdict on a finished job succeeds, unless its receipt is from before a reset
-        // or from another topic.
+        // The job is already finished, so treat the report as a successful retry. Reject it only if
+        // this queue did not issue the receipt: the receipt then predates an offset reset, or
+        // belongs to another topic.
         if self.is_finished(offset) {
             return self
                 .first_delivery
@@ -73,7 +77,8 @@ impl Queue {
         let is_out = match open.state {
             State::Out { .. } => true,
             State::Waiting { .. } => false,
-            // Only a repeat of a verdict that gives up on the job is still valid.
+            // The job is being dead-lettered. Accept only `Dead` and `Retry`, because they may be
+            // repeats of the failure report that caused the dead-lettering.
             State::Dying { .. } => {
                 return matches!(handling, Handling::Dead { .. } | Handling::Retry { .. });
             }
@@ -82,7 +87,8 @@ impl Queue {
         let attempt = open.attempt;
         match handling {
             Handling::Done => self.close(offset),
-            // This delivery never reached a worker.
+            // The job's record is no longer in the log, so no worker received this delivery. Do not
+            // count the delivery as an attempt.
             Handling::Gone => self.lose(offset, attempt.saturating_sub(1)),
             Handling::Dead { reason } => self.give_up(offset, reason, true),
             // A worker that timed out may still renew the job. A worker that reported a failure or
@@ -92,7 +98,8 @@ impl Queue {
                 self.set(offset, State::Out { until });
             }
             Handling::Renew => {}
-            // The job is already waiting, so this verdict is repeated or late.
+            // The job is no longer in flight and is already waiting for redelivery. This report is
+            // therefore a duplicate or arrived too late, and is ignored.
             Handling::Retry { .. } | Handling::Back if !is_out => {}
             Handling::Retry { reason, .. } if attempt >= settings.max_attempts => {
                 self.give_up(offset, reason, false);
@@ -144,7 +151,8 @@ impl Queue {
     fn give_up(&mut self, offset: Offset, reason: &str, by_worker: bool) {
         self.note_error(offset, reason);
 
-        // There is no deadline while the write is in flight. Its outcome sets one if it fails.
+        // The job needs no deadline while its write to the dead-letter topic is in flight. If the
+        // write fails, `dead_letter_written` sets the time of the retry.
         let until = Mono::MAX;
         self.set(offset, State::Dying { by_worker, until });
         self.dying.push(offset);
@@ -198,7 +206,8 @@ impl Queue {
         has_expired
     }
 
-    /// Returns the jobs to dead-letter now. Each is returned once.
+    /// Returns the permanently failed jobs that must now be copied to the dead-letter topic. A job
+    /// is not returned again unless its write has to be retried.
     pub(in crate::group) fn take_dying(&mut self) -> Vec<Dying> {
         let mut jobs = Vec::new();
         for offset in std::mem::take(&mut self.dying) {

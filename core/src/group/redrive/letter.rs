@@ -14,7 +14,7 @@ use crate::record::{
 };
 use serde_json::{Map, Value};
 
-/// The headers that a broker adds to a dead letter. They do not count toward a topic's record
+/// The headers that a broker adds to a dead letter. They do not count toward a topic's record size
 /// limit.
 const ADDED_HEADERS: [&str; 9] = [
     GROUP_HEADER,
@@ -39,8 +39,8 @@ pub struct Letter {
     /// The Kafka-specific attributes, if a Kafka client wrote the record. The code that reads the
     /// stored batch sets this field.
     pub form: Option<KafkaForm>,
-    /// A batch that holds only this record, so that the larger page of records that it was read
-    /// from can be freed.
+    /// A batch that holds a copy of only this record. The record is copied so that the larger
+    /// buffer from which it was read can be freed.
     batch: Batch,
     source_partition: u32,
     job: u64,
@@ -98,7 +98,7 @@ impl Letter {
             .expect("the batch was built from one record")
     }
 
-    /// Returns the data that a plan needs to copy this dead letter to `topic`.
+    /// Returns this dead letter's entry for a redrive plan that copies it to `topic`.
     ///
     /// # Errors
     /// Returns a message for the client if the dead letter cannot be redriven.
@@ -138,15 +138,16 @@ impl Letter {
         Ok(Candidate {
             offset: self.offset(),
             job: self.job,
-            // A recreated topic may have fewer partitions.
+            // Use the job's original partition. Wrap around if the topic was recreated with fewer
+            // partitions.
             target: self.source_partition % partitions,
             is_kafka: self.form.is_some(),
             bytes: stored.max(self.bytes()),
         })
     }
 
-    /// Returns the size of the original record as it was counted when published, and how much of
-    /// that is key and headers.
+    /// Returns two sizes in bytes: the size of the original record as it was counted when it was
+    /// published, and the size of only its key and headers.
     fn published_size(&self) -> Result<(usize, usize), BatchError> {
         let record = self.record();
         let bare = Record {
@@ -171,8 +172,8 @@ impl Letter {
         ))
     }
 
-    /// Returns a batch with exact copies of dead letters. Either all or none of them must have a
-    /// Kafka form.
+    /// Returns a batch with exact copies of the dead letters. The caller must not mix records from
+    /// Kafka clients with records from other clients.
     ///
     /// # Errors
     /// Fails if `letters` is empty, or if the copies do not fit in one batch.

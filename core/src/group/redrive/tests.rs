@@ -40,8 +40,8 @@ fn open(ledger: &mut Ledger, operation: Operation) -> Intent {
     }
 }
 
-/// A topic that accepts a producer's batch only if its epoch is higher than that of the producer's
-/// last batch in the same partition.
+/// A simulated topic with producer fencing. A partition accepts a batch only if the batch's epoch
+/// is higher than the last epoch that the partition has seen from that producer.
 #[derive(Default)]
 struct Topic {
     epochs: BTreeMap<(Uuid, u32), u16>,
@@ -60,8 +60,9 @@ impl Topic {
 }
 
 proptest! {
-    /// Brokers interleave, stop at any point, and resume intents that other brokers closed long
-    /// ago.
+    /// Several brokers run redrives concurrently. Each broker can stop at any point, and can
+    /// continue a redrive step that another broker has already finished. Every job must still be
+    /// copied exactly once.
     #[test]
     fn every_job_is_copied_once_however_brokers_interleave_and_fail(
         jobs in prop::collection::vec(prop::option::weighted(0.8, 0_u64..25), 1..40),

@@ -317,8 +317,8 @@ fn records_that_are_gone_are_passed_over() {
 }
 
 proptest! {
-    /// For any sequence of sends, commits and disconnects, the client receives every record exactly
-    /// once, and no unsent record is committed.
+    /// For any sequence of sends, commits and disconnects, the client must receive every record
+    /// exactly once. The stream must never commit a record that it has not sent.
     #[test]
     fn a_client_that_always_comes_back_gets_every_record_once(
         steps in prop::collection::vec((0_u64..4, 0_u8..8), 1..60), commits in prop::sample::select(vec![Commits::Auto, Commits::Manual]),
@@ -336,8 +336,8 @@ proptest! {
                 stream.sent(0, next);
                 piece.push((next, id(&stream)));
             }
-            // The connection can break after any event of a chunk, even if it accepted the whole
-            // chunk.
+            // Simulate a connection that accepts the whole chunk of events, but sometimes breaks
+            // before the client has received all of them.
             let arrived = if chance == 0 { piece.len() / 2 } else { piece.len() };
             for (offset, id) in &piece[..arrived] {
                 received.push(*offset);

@@ -11,8 +11,8 @@ use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The highest epoch that a producer gets. The epoch above it is reserved for the marker that
-/// fences that producer.
+/// The highest epoch that is given to a producer. The next higher epoch is reserved, because the
+/// transaction marker that fences a producer needs a higher epoch than the producer has.
 const EPOCH_MAX: u16 = i16::MAX as u16 - 1;
 const ID_MASK: u64 = u64::MAX >> 1;
 
@@ -21,9 +21,11 @@ const ID_MASK: u64 = u64::MAX >> 1;
 pub(in crate::group) enum Progress {
     /// The response can be sent now.
     Done(Outcome),
-    /// The outcome is final, but the response should preferably wait until the markers are written.
+    /// The outcome is final. The response should wait until the transaction's markers are written,
+    /// but can be sent earlier if that wait times out.
     Decided(Outcome),
-    /// The operation must be applied again once the markers are written.
+    /// The operation cannot proceed until the current transaction's commit or abort markers are
+    /// written. It must then be applied again.
     Blocked,
 }
 
@@ -31,12 +33,14 @@ pub(in crate::group) enum Progress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Entry {
     producer: ProducerEpoch,
-    /// The previous epoch, if its producer may not have received the current one.
+    /// The producer id and epoch before the last epoch change. Kept while the producer may not have
+    /// received its new epoch, so that its retries can be recognized.
     previous: Option<ProducerEpoch>,
     timeout_ms: u64,
     number: TransactionNumber,
     state: State,
-    /// The producer id and epoch for the markers. Set while they are being written.
+    /// The producer id and epoch to put in the transaction's commit or abort markers. `Some` only
+    /// while the markers are being written.
     marked: Option<ProducerEpoch>,
     participants: Participants,
     /// The age of the incomplete transaction at `counted_at`, in milliseconds. If there is no
@@ -45,8 +49,8 @@ pub(in crate::group) struct Entry {
     age_ms: u64,
     #[serde(skip)]
     counted_at: Mono,
-    /// Whether the entry has a change that a response may depend on, and that is not in the log
-    /// yet.
+    /// Whether the entry has changed in a way that must be written to the log before a response is
+    /// sent.
     #[serde(skip)]
     pub(in crate::group) is_changed: bool,
 }
@@ -55,12 +59,13 @@ pub(in crate::group) struct Entry {
 #[derive(Clone, Copy)]
 struct Decision {
     commits: bool,
-    /// Whether the markers carry a higher epoch, which fences the producer's current one.
+    /// Whether the producer's epoch is incremented. The markers then carry the new epoch, so that
+    /// writes with the old epoch are rejected.
     raises_epoch: bool,
 }
 
-/// An abort that the producer did not request. The new epoch rejects its further writes, so that it
-/// learns of the abort.
+/// The decision for an abort that the producer did not request. It increments the epoch, so that
+/// the producer's further writes are rejected and the producer learns of the abort.
 const FORCED_ABORT: Decision = Decision {
     commits: false,
     raises_epoch: true,
@@ -110,8 +115,8 @@ impl Entry {
             .saturating_add(now.saturating_sub(self.counted_at))
     }
 
-    /// Continues counting the age from `now` on a different clock. `passed_ms` is time that elapsed
-    /// between the two clocks, and is added to the age.
+    /// Continues to count the entry's age on a new coordinator's clock, starting at `now`.
+    /// `passed_ms` is added to the age, to account for the time since the entry was stored.
     pub(in crate::group) fn resume(&mut self, now: Mono, passed_ms: u64) {
         self.age_ms = self.age_ms.saturating_add(passed_ms);
         self.counted_at = now;
@@ -198,8 +203,9 @@ impl Entry {
         }
     }
 
-    /// Completes the decided transaction. This need not be logged immediately, because writing the
-    /// markers again is harmless.
+    /// Completes the transaction after its markers have been written. This change need not be
+    /// logged immediately. If it is lost, the next coordinator writes the markers again, which is
+    /// harmless.
     pub(in crate::group) fn complete(&mut self, now: Mono) {
         let state = if self.state == State::PrepareCommit {
             State::CompleteCommit
@@ -241,15 +247,17 @@ impl Entry {
     ) -> Result<Progress, TransactionError> {
         check_timeout(timeout_ms)?;
 
-        // A running producer that missed its new epoch still sends the previous one.
+        // If a producer did not receive the response with its new epoch, it retries with its
+        // previous epoch.
         let is_retry = current.is_some() && current == self.previous;
         if !is_retry && current.is_some_and(|current| current != self.producer) {
             return Err(Fenced);
         }
 
-        // The abort raises the epoch. Setting `previous` makes this request a retry when it is
-        // applied again after the markers, if it comes from the running producer. For a new
-        // producer it clears `previous`, so that the old one stays fenced.
+        // Abort the open transaction, which increments the epoch. This request is applied again
+        // after the abort markers are written. If the running producer sent the request, storing
+        // its epoch in `previous` makes that second attempt count as a retry. If a new producer
+        // sent it, `current` is `None`, so `previous` is cleared and the old producer stays fenced.
         if self.state == State::Ongoing {
             self.decide(FORCED_ABORT);
             self.previous = current;
@@ -269,7 +277,8 @@ impl Entry {
     }
 
     fn add(&mut self, now: Mono, added: &Participants) -> Result<Progress, TransactionError> {
-        // An entry holds one transaction, so the next one waits until this one has its markers.
+        // An entry holds only one transaction. A new transaction cannot begin until the markers of
+        // the previous transaction have been written.
         if self.marked.is_some() {
             return Ok(Progress::Blocked);
         }
@@ -288,7 +297,8 @@ impl Entry {
         if self.state != State::Ongoing {
             self.enter(now, State::Ongoing);
             self.number = TransactionNumber(self.number.0.wrapping_add(1));
-            // The producer has used its current epoch, so it has received it.
+            // This request carries the current epoch, which proves that the producer has received
+            // that epoch. Retries with the previous epoch no longer need to be recognized.
             self.previous = None;
         }
 
@@ -314,7 +324,8 @@ impl Entry {
             State::PrepareCommit | State::CompleteCommit => Some(true),
             State::PrepareAbort | State::CompleteAbort => Some(false),
         };
-        // If the first attempt raised the epoch, a retry still carries the previous one.
+        // If ending the transaction increments the epoch, a retry still carries the epoch from
+        // before the increment.
         let is_retry = if decision.raises_epoch {
             Some(producer) == self.previous
         } else {
@@ -324,7 +335,8 @@ impl Entry {
         match has_committed.filter(|_| is_retry) {
             // The retry gets the same response as the first attempt.
             Some(committed) if committed == decision.commits => {}
-            // The coordinator has aborted the transaction.
+            // The producer requests a commit, but the coordinator has already aborted the
+            // transaction and incremented the epoch.
             Some(false) if decision.raises_epoch => return Err(Fenced),
             Some(_) => return Err(InvalidState),
             None => {
@@ -357,8 +369,8 @@ impl Entry {
     }
 
     fn decide(&mut self, decision: Decision) {
-        // The markers keep the transaction's producer id, even if `raise_epoch` switches to the
-        // next id.
+        // The markers must carry the producer id that wrote the transaction. Set them up before
+        // calling `raise_epoch`, which switches to a new producer id when the epochs are used up.
         self.marked = Some(ProducerEpoch {
             id: self.producer.id,
             epoch: self.producer.epoch + u16::from(decision.raises_epoch),

@@ -26,9 +26,9 @@ struct Site {
     deleted: BTreeSet<TopicId>,
     partitions: Vec<Vec<Job>>,
     grown: bool,
-    /// A partition without a leader.
+    /// The partition that currently has no leader, if any. Reads from it fail.
     offline: Option<u32>,
-    /// Peeks that are waiting for a record.
+    /// The coordinator's requests to read the topic (peeks) that are waiting for a record.
     waiting: Vec<Peek>,
     published: u64,
     dead: Vec<DeadLetter>,
@@ -142,7 +142,8 @@ impl Site {
             [usize::try_from(receipt.offset).unwrap()]
     }
 
-    /// Reads five records at most.
+    /// Simulates a partition leader's response to a peek, reading at most five records. Returns
+    /// `None` if the partition is offline or the topic id is out of date.
     fn peek(&self, peek: &Peek) -> Option<Found> {
         if self.offline == Some(peek.place.partition) || peek.place.topic != self.topic {
             return None;
@@ -199,8 +200,9 @@ impl Site {
         }
     }
 
-    /// Sends a request to the coordinator and returns the response. Peeks are served newest
-    /// partition first, a few records at a time.
+    /// Sends a request to the coordinator and returns the response. Until the response is ready,
+    /// serves the coordinator's reads of the topic (peeks), newest partition first and a few
+    /// records at a time.
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
         self.step(Input::Request {
             ticket: Ticket(1),

@@ -1,6 +1,7 @@
-//! Randomized histories of a group. Members join, send heartbeats, commit, pause and disappear.
-//! Coordinators are replaced but keep running as if they still led, and appends have unknown
-//! outcomes. Every step is checked, and disabling any rule must make a check fail.
+//! Randomized tests of a consumer group. Members join, send heartbeats, commit, pause and
+//! disappear. Replaced coordinators keep running as if they were still the leader, and some appends
+//! have unknown outcomes. The group's invariants are checked after every step. The tests also
+//! disable each safety rule in turn, and expect a check to fail.
 
 use super::*;
 use crate::group::membership::Membership;
@@ -10,7 +11,7 @@ use crate::rules::Rules;
 const PARTITIONS: u32 = 3;
 const MEMBERS: usize = 4;
 
-/// A rule that is disabled for a run.
+/// A safety rule that a test run disables, to verify that the checks detect the resulting errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     /// A coordinator responds from memory without confirming that it is the leader.
@@ -36,9 +37,10 @@ struct Life {
     without: Option<Without>,
     now: Mono,
     log: Vec<Record>,
-    /// Where the log starts.
+    /// The index of the first record in `log` that has not been trimmed.
     start: usize,
-    /// The last coordinator is the leader. The others were replaced and have not noticed.
+    /// The coordinators, oldest first. The last one is the current leader. The earlier ones have
+    /// been replaced, but still act as if they were the leader.
     coordinators: Vec<Groups>,
     clients: Vec<Client>,
     offset: i64,
@@ -126,8 +128,9 @@ impl Life {
                 }
                 Action::Expired(_) => return Err("expiry is disabled".to_owned()),
                 Action::Reload => {
-                    // A reload starts by writing a barrier record, which only the current leader
-                    // can do.
+                    // A reload starts by writing a record to the log (the barrier), and only the
+                    // current leader can write. So a replaced coordinator cannot reload, and is
+                    // removed.
                     if replaced {
                         self.coordinators.remove(at);
                     } else if self.without != Some(Without::Reload) {
@@ -330,7 +333,7 @@ impl Life {
         }
     }
 
-    /// Checks that a failover ends no membership.
+    /// Checks that no member is removed from the group by a coordinator failover.
     fn survivors(&mut self, member: usize) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let count = |groups: &Groups| {
@@ -358,7 +361,8 @@ impl Life {
     }
 }
 
-/// Runs one random history, and returns the final log start.
+/// Runs one random sequence of events. Returns the offset at which the coordinator's log starts
+/// afterwards, which is above 0 if the log was compacted.
 fn live(seed: u64, without: Option<Without>) -> Result<usize, Broken> {
     let mut life = Life::new(seed, without);
     (0..300).try_for_each(|_| life.step())?;

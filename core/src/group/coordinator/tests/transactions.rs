@@ -84,8 +84,8 @@ impl World {
         .map(outcome)
     }
 
-    /// Completes the only pending marker write. Returns the marker, and the reply that was waiting
-    /// for it.
+    /// Simulates writing the commit or abort markers of the only transaction that is waiting for
+    /// them. Returns the marker, and the response to the request that was waiting for the write.
     fn write_markers(&mut self, now: Mono) -> (Marker, Reply) {
         let [Ending { id, marker, .. }] = std::mem::take(&mut self.endings).try_into().unwrap();
         (

@@ -15,15 +15,15 @@ use crate::rules::{Rules, Weakening};
 /// A description of a failed check.
 type Broken = String;
 
-/// One partition with its records and their keys, the coordinator and its log, and the workers'
-/// state.
+/// A simulated work queue. It consists of one partition with keyed records, the coordinator and its
+/// log, and the state of the workers.
 struct Shop {
     rng: Rng,
     rules: Rules,
     now: Mono,
     groups: Groups,
     log: Vec<(Record, Mono)>,
-    /// Where the log starts.
+    /// The index of the first record in `log` that has not been trimmed.
     start: usize,
     keys: Vec<Option<u64>>,
     /// The number of partitions. The checks in [`Shop::take`] assume that there is only one.
@@ -40,7 +40,8 @@ struct Shop {
     calm: bool,
     settings: Settings,
     next: u64,
-    /// The last peek that is waiting for a record.
+    /// The coordinator's most recent request to read the partition (a peek), if that request is
+    /// waiting for a new record.
     waiting: Option<Peek>,
     replies: BTreeMap<Ticket, Result<GroupReply, GroupError>>,
 }
@@ -115,7 +116,8 @@ impl Shop {
                     Action::Reply { ticket, result } => drop(self.replies.insert(ticket, result)),
                     Action::Peek(peek) => {
                         let found = (self.calm || !self.rng.chance(10)).then(|| self.peek(&peek));
-                        // A peek that would block is completed later, without new records.
+                        // If the read would have to wait for new records, keep it in `waiting` so
+                        // that it can be completed later. Otherwise complete it immediately.
                         if found
                             .as_ref()
                             .is_none_or(|found| peek.wait_ms == 0 || found.next > peek.from)
@@ -188,8 +190,9 @@ impl Shop {
 
     fn end_of(&mut self, offset: u64) {
         if self.perhaps.contains(&offset) {
-            // The job's acknowledgement got no response, so the job may have finished long ago. Its
-            // place in the order is unknown.
+            // A worker acknowledged this job earlier but got no response, so the job may have
+            // finished at that time. Do not record the job, because its position in the finishing
+            // order is unknown.
             return;
         }
         if let Some(key) = self.keys[usize::try_from(offset).unwrap()] {
@@ -416,7 +419,8 @@ fn run(seed: u64, weakened: &[Weakening]) -> Result<(), Broken> {
         .collect();
     let mut shop = Shop::new(seed, keys, weakened);
     if rng.chance(50) {
-        // The group was previously used as a consumer group.
+        // Simulate a group that committed offsets as a consumer group before it became a work
+        // queue.
         shop.request(commit(None, None, 4)).unwrap();
         shop.finished.extend(0..=4);
     }
@@ -693,7 +697,8 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
     let mut shop = shop(&[]);
     assert_eq!(shop.take(1).unwrap().taken, []);
     assert!(shop.groups.is_timed());
-    // Complete the peek that is still waiting for a record.
+    // The coordinator still has a read of the partition (a peek) in flight. Complete it with no
+    // records.
     let peek = shop.waiting.take().unwrap();
     shop.step(Input::Peeked {
         peek,
@@ -711,7 +716,8 @@ fn what_the_log_says_of_a_group_is_not_forgotten_before_it_is_taken_back() {
         topic: TOPIC,
         partition: 0,
     };
-    // Compaction removed the first records, so they count as finished.
+    // Complete the coordinator's read as if compaction had removed the first five records. Removed
+    // records count as finished.
     let peek = shop.waiting.take().unwrap();
     shop.step(Input::Peeked {
         peek,

@@ -38,8 +38,9 @@ impl Work {
         }
     }
 
-    /// Ends the backoff of the selected jobs, and returns how many were waiting. Waiting workers
-    /// receive them at the next tick.
+    /// Ends the retry backoff of the selected jobs, or of all open jobs if `selected` is `None`.
+    /// Returns the number of jobs that were in backoff. These jobs are delivered to waiting workers
+    /// at the next tick.
     pub(in crate::group::coordinator) fn retry_jobs(
         &mut self,
         now: Mono,
@@ -69,7 +70,8 @@ impl Work {
             self.changed.insert((id.clone(), *partition));
         }
 
-        // Add the log records now, so that the request counts as a change if the append fails.
+        // Add the log records now instead of at the end of the step. A request that adds records is
+        // known to have changed state, so its outcome is reported as unknown if the append fails.
         self.log_changes(now, positions, next);
         count
     }

@@ -25,7 +25,7 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
-    /// Returns the names of the topics whose dead letters the group sends to the given topic.
+    /// Returns the names of the group's topics that use `id.topic` as their dead-letter topic.
     pub(super) fn dead_letters_of(&self, id: &QueueId) -> Vec<TopicName> {
         let Some(entry) = self.entry(id.topic) else {
             return vec![];
@@ -38,8 +38,9 @@ impl Work {
             .collect()
     }
 
-    /// Creates a queue for each partition that has none. Either the request or the image may be the
-    /// first to show a new partition.
+    /// Creates a queue for each partition that has none. The partition count is the larger of
+    /// `partitions`, which comes from a request, and the count in the image, because either can be
+    /// out of date.
     pub(super) fn add_queues(&mut self, id: &QueueId, partitions: u32, positions: &Positions) {
         let known = self
             .entry(id.topic)
@@ -81,8 +82,9 @@ impl Work {
                     self.add_queues(&id, 0, positions);
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
-                // The stored topic name came from an earlier image. So the topic was deleted, and
-                // is not merely too new for this broker's image.
+                // The topic is not in the image, so it is either deleted or too new for this
+                // broker's image. It must be deleted, because the topic name in its settings was
+                // copied from an earlier image.
                 let Some((recreated, _)) = settings
                     .topic_name
                     .as_ref()
@@ -138,8 +140,9 @@ impl Work {
     }
 }
 
-/// Returns the settings that a recreated topic inherits, or `None` if they are only the defaults.
-/// All records of that topic are new, so `from_end` is not kept.
+/// Returns the settings that a recreated topic inherits from the deleted topic, or `None` if they
+/// equal the defaults. `from_end` is not inherited, because all records of the recreated topic are
+/// new and must not be skipped.
 fn inheritance(settings: &Settings) -> Option<Settings> {
     let defaults = Settings {
         topic_name: Some(settings.topic_name.clone()?),

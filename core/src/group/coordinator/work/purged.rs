@@ -1,13 +1,14 @@
 //! Expires the jobs whose records a purge has deleted.
 //!
-//! A queue also detects deleted records when it scans the partition, but it scans only while
-//! workers are waiting and the queue is below its limit of open jobs.
+//! A queue also detects deleted records when it scans the partition. That is not sufficient,
+//! because a queue scans only while workers are waiting and it is below its limit of open jobs.
 
 use super::Work;
 use crate::ids::{Offset, TopicId};
 
 impl Work {
-    /// Counts the unfinished jobs below these log starts as expired, in every group.
+    /// Handles a purge of the topic. `log_starts` has the new first offset of each partition. In
+    /// every group, the unfinished jobs below that offset are counted as expired.
     pub(in crate::group::coordinator) fn purged(
         &mut self,
         topic_id: TopicId,

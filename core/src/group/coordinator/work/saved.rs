@@ -6,7 +6,8 @@ use crate::backup::Progress;
 use crate::group::queue::Queue;
 
 impl Work {
-    /// Adds the jobs of a partition's queue, if it has one, to its exported progress.
+    /// Adds the job states of one partition to `progress`, which is that partition's entry in a
+    /// backup. Does nothing if the partition has no queue.
     pub(in crate::group::coordinator) fn export(
         &self,
         now: Mono,
@@ -18,8 +19,9 @@ impl Work {
         }
     }
 
-    /// Returns whether importing `saved` would change a queue. `committed` is the group's committed
-    /// offset, after which a new queue would start.
+    /// Returns whether importing `saved` from a backup would change the partition's queue. If the
+    /// queue does not exist, `saved` is compared with a new queue that starts after `committed`,
+    /// the group's committed offset.
     pub(in crate::group::coordinator) fn lacks(
         &self,
         id: &QueueId,

@@ -11,8 +11,9 @@ use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A take request does not time out while a peek is still determining whether there are jobs. This
-/// constant limits that extension, in milliseconds from the start of the request.
+/// The longest time for which a take request waits for an unfinished scan, in milliseconds from the
+/// start of the request. While the coordinator is still scanning a partition for jobs, a request
+/// with a shorter timeout is extended up to this limit.
 const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
@@ -23,7 +24,8 @@ pub(super) struct Topic {
     pub(super) configured: bool,
     pub(super) queues: BTreeMap<u32, Queue>,
     pub(super) takers: VecDeque<Taker>,
-    /// Rotates the partition that a take tries first, so that all partitions are served.
+    /// A counter that selects the partition from which jobs are taken first. It advances each time,
+    /// so that all partitions are served.
     turn: u32,
     order: KeyOrder,
     /// The number of the current scan of the partitions, or 0 if a new scan must start.
@@ -37,12 +39,13 @@ pub(super) struct Taker {
     pub(super) jobs_max: usize,
     pub(super) since: Mono,
     pub(super) until: Mono,
-    /// The rejected receipts of the same request, which its response must report.
+    /// The receipts in the worker's request that were rejected. They are kept here until they can
+    /// be returned in the response.
     pub(super) refused: Vec<Receipt>,
 }
 
-/// The facts that decide whether a stalled scan holds back other partitions. See
-/// [`Queue::horizon_ms`].
+/// The conditions that determine whether jobs must be held back in all partitions when the scan of
+/// one partition makes no progress. See [`Queue::horizon_ms`].
 #[derive(Clone, Copy)]
 pub(super) struct ScanConditions {
     /// Whether partitions were ever added to the topic.
@@ -116,9 +119,10 @@ impl Topic {
             Some(capacity) => {
                 let taken = self.take_in_turn(now, jobs_max.min(capacity), conditions, deliveries);
 
-                // Partitions compete for the in-flight limit, so the next take starts after the
-                // partition that was served last. Otherwise a partition that follows empty
-                // partitions would also get their turns.
+                // All partitions share the limit on jobs in flight, so they must be served equally
+                // often. Start the next take after the partition that was just served. If the
+                // starting point only advanced by one, a partition that follows several empty
+                // partitions would be served more often than the rest.
                 if let Some((receipt, _)) = taken.last() {
                     self.turn = receipt.partition;
                 }
@@ -178,8 +182,9 @@ impl Topic {
         taken
     }
 
-    /// Returns the timestamp up to which the keys of all partitions are known. A single partition
-    /// has no such limit, because its keys are in no other partition.
+    /// Returns the record timestamp up to which all partitions have been scanned, so that the keys
+    /// of all older records are known. A topic with one partition has no such limit, because no
+    /// other partition can hold an older record with the same key.
     fn horizon_ms(&self, conditions: ScanConditions) -> Option<u64> {
         if self.queues.len() <= 1 {
             return Some(u64::MAX);
@@ -191,7 +196,8 @@ impl Topic {
             .flatten()
     }
 
-    /// Returns the jobs to dead-letter now. Each is returned once.
+    /// Returns the permanently failed jobs that must now be copied to the dead-letter topic. A job
+    /// is not returned again unless its write has to be retried.
     pub(super) fn take_dead_letters(&mut self, id: &QueueId) -> Vec<DeadLetter> {
         let mut dead_letters = Vec::new();
         for (partition, queue) in &mut self.queues {
@@ -268,15 +274,16 @@ impl Topic {
         timed_out
     }
 
-    /// Returns peeks for the partitions that have few known jobs. If the coordinator holds too many
-    /// records, returns peeks only for the partitions that have no known jobs.
+    /// Returns requests to scan (peek) the partitions in which few jobs are known. If the
+    /// coordinator holds too many records in memory, only the partitions with no known jobs are
+    /// scanned.
     pub(super) fn peek(&mut self, id: &QueueId, is_memory_full: bool) -> Vec<Peek> {
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
-                // Without a peek in flight, new records would go unnoticed, so the queue can no
-                // longer assume that it is at the end of the log.
+                // Only a read that is in flight (a peek) detects new records. Without one, the
+                // queue can no longer assume that it has seen the end of the log.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };
@@ -299,8 +306,9 @@ impl Topic {
         peeks
     }
 
-    /// Returns probes that check whether compaction has removed failed jobs that block their keys.
-    /// Probes run only while workers are waiting.
+    /// Returns reads (probes) that check whether compaction has removed the record of a failed job.
+    /// Until then, such a job blocks later jobs with the same key. Probes run only while workers
+    /// are waiting.
     pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
@@ -321,7 +329,8 @@ impl Topic {
         peeks.collect()
     }
 
-    /// Changes the settings. They also apply to records that were scanned but not yet delivered.
+    /// Changes the settings. The new settings also apply to records that were scanned but not yet
+    /// delivered.
     pub(super) fn configure(&mut self, new: Settings) {
         let old = &self.settings;
         if (&new.filter, new.ordered, new.dead_letters)

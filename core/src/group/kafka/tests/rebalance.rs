@@ -21,7 +21,8 @@ fn join(member: &ConsumerId, is_new: bool, protocols: &[&str]) -> Join {
     }
 }
 
-/// Gives each member a share that contains its id and the generation.
+/// Builds the assignments that the group leader sends. Each member's assignment contains its member
+/// id and the generation number.
 fn shares(generation: &Generation) -> Vec<(ConsumerId, Share)> {
     let share = |id| Share {
         bytes: share(id, generation.number),
@@ -71,12 +72,14 @@ impl World {
         )
     }
 
-    /// Returns a stable group of two members with `first` as the leader, and its generation.
+    /// Creates a stable group of two members with `first` as the leader. Returns the simulation and
+    /// the group's generation number.
     fn of_two(first: &ConsumerId, second: &ConsumerId) -> (Self, i32) {
         let mut world = Self::new();
         world.join(first, true).unwrap();
         assert_eq!(world.join(second, true), Ok(None));
-        // The first member's initial join completed a generation, so it must rejoin.
+        // `first` completed a generation alone when it joined. The join of `second` then started a
+        // new rebalance, so `first` must rejoin.
         let generation = world.join(first, false).unwrap().unwrap();
         world.sync(first, &generation).unwrap();
         (world, generation.number)
@@ -324,8 +327,8 @@ enum Client {
     Working(ConsumerId, i32),
 }
 
-/// Sends a client's next request. Checks that each share is the one that the leader wrote for that
-/// client in that generation.
+/// Sends a client's next request. If the client receives an assignment, checks that the leader
+/// computed it for this client and this generation.
 fn act(world: &mut World, client: &mut Client, serial: usize) {
     let joined = |id: ConsumerId, result: Result<Option<Generation>, GroupError>| {
         result.map(|it| {

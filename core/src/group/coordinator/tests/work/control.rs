@@ -50,7 +50,8 @@ impl Shop {
         );
     }
 
-    /// Takes jobs without the checks that assume one partition.
+    /// Takes jobs like `take`, but skips its checks, which are valid only for a topic with one
+    /// partition.
     fn take_any(&mut self, records_max: u32) -> Vec<Receipt> {
         receipts(
             &self
@@ -206,8 +207,9 @@ fn resuming_a_group_of_consumers_does_not_make_it_a_work_queue() {
     shop.request(commit(Some("gone"), None, 0)).unwrap();
     assert_eq!(shop.pause(false), Err(GroupError::NotPausable));
     assert_eq!(shop.pause(true), Err(GroupError::NotPausable));
-    // A restore from backup and the operator both send every setting, including `paused: false`.
-    // That change must be accepted.
+    // Backup restores and the Kubernetes operator always send every setting, including
+    // `paused: false`. Such a request must be accepted even though this consumer group cannot be
+    // paused.
     shop.configure(SettingsChange {
         paused: Some(false),
         max_attempts: Some(2),
@@ -220,7 +222,8 @@ fn resuming_a_group_of_consumers_does_not_make_it_a_work_queue() {
 fn partitions_share_the_concurrency_limit_evenly() {
     let mut shop = shop(&[None; 50]);
     shop.partitions = 10;
-    // The first take starts the scans.
+    // The coordinator does not scan the partitions for jobs until a worker requests one, so take
+    // one job first.
     let done = shop.take_any(1);
     shop.ask(
         Verdicts {
@@ -264,7 +267,8 @@ fn the_concurrency_limit_holds_under_failures_and_every_job_ends() {
                 4..7 if !shop.held.is_empty() => shop.say(0),
                 _ => shop.restart(),
             }
-            // Listing is a request too, so an injected fault could fail it.
+            // Turn fault injection off while listing the jobs, because an injected fault could fail
+            // the list request.
             shop.calm = true;
             assert!(
                 shop.jobs(Some(JobState::InFlight), 10).len() <= 3,
