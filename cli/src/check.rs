@@ -172,8 +172,9 @@ impl PartitionCheck<'_> {
             let step = compare::step(replicas, superseded.as_mut()).map_err(Finding::Difference)?;
             *compared += step;
             self.bar.inc(step);
-            // A step can compare nothing and still make progress, if all the records read from one
-            // replica are below the log start of the others.
+            // A step can make progress without comparing any records. That happens if all the
+            // records read from one replica are below the log start of another replica, and are
+            // therefore skipped.
             if step > 0 || read_on {
                 behind_since = None;
                 continue;
@@ -211,8 +212,8 @@ impl PartitionCheck<'_> {
         }
     }
 
-    /// Reads more from every replica that has nothing left to compare. Returns whether any of them
-    /// had more.
+    /// Reads the next page from each replica whose buffered records have all been compared. Returns
+    /// whether any replica's read position advanced.
     async fn fill(&self, replicas: &mut [Replica]) -> Result<bool, Finding> {
         let reads = replicas
             .iter_mut()
@@ -248,8 +249,9 @@ impl PartitionCheck<'_> {
             .await;
         let page = read.map_err(|error| error.to_string())?;
         if page.replica_id != broker {
-            // Reject the page. Otherwise the replica that responded would be compared with itself,
-            // and any difference in the requested replica would go unnoticed.
+            // A different broker responded, so reject the page. Otherwise that broker's replica
+            // would be compared with itself, and any difference in the requested replica would go
+            // unnoticed.
             return Err(format!(
                 "broker {} responded instead of the requested broker",
                 page.replica_id

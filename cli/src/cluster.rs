@@ -112,8 +112,9 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
 
 async fn status(output: OutputArgs, client: &Client) -> Result<(), Failure> {
     let mut status = observe(client, client.transport(), client.admin().brokers().await?).await;
-    // The broker that responded first may be cut off and have outdated metadata. If there is a sign
-    // of that, query the controller instead.
+    // The broker that returned the broker list may be disconnected from the cluster, and its list
+    // may be outdated. If another broker claims to be the controller and the list disagrees, fetch
+    // the list from that broker instead.
     if let Some(controller) = better_source(client, &status)
         && let Ok(brokers) = controller.json(once("/admin/brokers")).await
     {
@@ -145,8 +146,9 @@ async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> St
     }
 }
 
-/// Returns a connection to a broker that reports itself as the controller although the broker list
-/// does not show it as such. That mismatch suggests that the list is outdated.
+/// Looks for a broker that reports itself as the controller but is not marked as the controller in
+/// the broker list. Such a mismatch suggests that the list is outdated. Returns a connection to
+/// that broker, if there is one.
 fn better_source(client: &Client, status: &Status) -> Option<Transport> {
     let (controller, _) =
         status

@@ -18,8 +18,8 @@ const DEFAULT_BROKERS: &str = "http://127.0.0.1:8081,http://127.0.0.1:8082,http:
 /// address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether `--quiet` was given. This is process-wide, because only some commands have the option,
-/// but all connect through this module.
+/// Whether `--quiet` was given. This is a global flag because only some commands have that option,
+/// while the code in this module that prints connection notices is shared by all commands.
 static QUIET: AtomicBool = AtomicBool::new(false);
 
 /// Suppresses the notices that a command prints while it retries unresponsive brokers.
@@ -39,7 +39,8 @@ fn tell(notice: &Notice) {
     }
 }
 
-/// Prints a warning even with `--quiet`, because it concerns where records are sent.
+/// Prints a warning from the client's transport. `--quiet` does not suppress these warnings,
+/// because they concern which brokers receive the user's records.
 fn warn(text: &str) {
     say_after(line_start(), &format!("[WARN] {text}"));
 }
@@ -120,9 +121,10 @@ impl Connection {
     }
 }
 
-/// Makes the transport start with the first address that responds. A hung broker still accepts
-/// connections, so a request to it would use up the command's whole timeout, and the outcome of a
-/// change would be unknown.
+/// Probes the broker addresses in order, and makes the transport prefer the first one that
+/// responds. A hung broker still accepts connections. Without the probe, a request to such a broker
+/// would use up the command's whole timeout, and the user would not know whether a requested change
+/// was applied.
 async fn skip_hung_brokers(transport: &Transport) {
     let urls = transport.brokers();
     if urls.len() < 2 {

@@ -122,8 +122,8 @@ pub(crate) fn failure(error: impl Into<anyhow::Error>) -> Failure {
     Failure::local(causes.join(": "))
 }
 
-/// Reads the storage keys from environment variables. There is no option for them, because other
-/// users of the machine can see command lines.
+/// Reads the storage keys from environment variables. The keys cannot be passed as command-line
+/// options, because other users of the machine can see command lines.
 fn keys() -> Result<Vec<StorageKey>, Failure> {
     let mut keys = Vec::new();
     for variable in ["PUBSUB_STORAGE_KEY", "PUBSUB_STORAGE_KEYS_OLD"] {
@@ -141,8 +141,8 @@ fn keys() -> Result<Vec<StorageKey>, Failure> {
     Ok(keys)
 }
 
-/// Prints all intact records, since this may be the last way to save them. Then fails if any
-/// corrupt batches were skipped.
+/// Prints all intact records and skips corrupt batches, because a dump may be the only way left to
+/// rescue the records of a corrupt volume. Fails at the end if any batch was skipped.
 fn dump(
     inspector: &Inspector,
     args: &InspectArgs,

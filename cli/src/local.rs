@@ -40,11 +40,12 @@ const LOG_TAIL_BYTES: usize = 64 << 10;
 const EVENTS_MAX: usize = 64;
 /// The default base of the Kafka ports. Broker 1 then gets Kafka's standard port, 9092.
 const KAFKA_PORT_BASE: u16 = 9091;
-/// The ports that `--free-ports` chooses from. Operating systems assign higher ports to outgoing
-/// connections, so no such connection can take the port of a restarting broker.
+/// The range of ports that `--free-ports` chooses from. It lies below the range that operating
+/// systems use for outgoing connections. An outgoing connection therefore cannot take a broker's
+/// port while the broker restarts.
 const FREE_PORTS: Range<u16> = 20_000..32_000;
-/// With `--free-ports`, the distance between the bases of a cluster's client, election and Kafka
-/// ports.
+/// With `--free-ports`, the difference between the base port for clients and the base port for
+/// elections, and between the latter and the base port for Kafka.
 const PORT_BASE_STEP: u16 = 10;
 const _: () = assert!(BROKERS_MAX < PORT_BASE_STEP as u32);
 /// Number of random bytes in a cluster secret.
@@ -224,11 +225,13 @@ fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
     )))
 }
 
-/// Returns a lock on the plan's ports if they are all free.
+/// If all of the plan's ports are free, binds the UDP port `lock_port` and returns the socket,
+/// which acts as a lock on those ports.
 ///
-/// Checking the ports is not enough, because another cluster's ports also appear free while its
-/// brokers are starting or dead. A UDP port therefore serves as a lock between clusters. Only one
-/// process can bind it, and the operating system releases it no matter how that process exits.
+/// Checking that the ports are free is not enough. The ports of another local cluster also appear
+/// free while its brokers are starting or have been killed. A UDP port works as a lock between
+/// clusters because only one process can bind it, and the operating system releases it no matter
+/// how that process exits.
 fn claim_ports(plan: &LocalPlan, lock_port: u16) -> Option<UdpSocket> {
     let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, lock_port)).ok()?;
     plan.busy_ports().ok()?.is_empty().then_some(claim)
@@ -251,10 +254,11 @@ fn busy_failure(busy: &[BusyPort]) -> Failure {
 }
 
 /// Returns the number of brokers with which the cluster in the data directory was created. For a
-/// new cluster, stores that number.
+/// new cluster, stores the plan's number of brokers and returns it.
 ///
-/// Fails if the plan has fewer brokers than that. A cluster's initial brokers remain its voters,
-/// and without a majority of them the cluster would hang silently.
+/// Fails if the plan has fewer brokers than the cluster was created with. The initial brokers
+/// remain the cluster's voters, and if no majority of the voters were started, the cluster would
+/// hang without an error.
 fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
     let file = plan.data.join("founders");
     let written = match std::fs::read_to_string(&file) {
@@ -474,8 +478,8 @@ impl Cluster {
         let options = self.plan.client_options();
         let url = self.plan.broker_url(1);
         let program = program();
-        // The brokers inherited this process's `PUBSUB_AUTH`, so it shows whether they require a
-        // token.
+        // The brokers inherited `PUBSUB_AUTH` from this process. The variable's value here
+        // therefore shows whether the brokers require a token.
         let closed = std::env::var("PUBSUB_AUTH").is_ok_and(|mode| mode == "on");
         let ticket = match closed {
             true => format!(
@@ -508,8 +512,8 @@ impl Cluster {
 
     async fn shut_down(&mut self) {
         self.stop.cancel();
-        // Events during shutdown are of no interest, but an unread channel would block the
-        // supervising tasks.
+        // Close the event channel, because events are not printed during shutdown. If the channel
+        // stayed open and unread, the supervising tasks could block while sending to it.
         self.events.close();
         while self.children.join_next().await.is_some() {}
         say("stopped");

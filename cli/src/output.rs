@@ -13,13 +13,13 @@ use std::io::Write;
 use std::ops::ControlFlow;
 use std::sync::OnceLock;
 
-/// The message for when the reader of standard output has closed it.
+/// The error message used when the program that reads standard output has closed the pipe.
 pub(crate) const CLOSED: &str = "standard output was closed";
 /// A file system with fewer free blocks than this counts as full, because file systems reject
 /// writes shortly before their last block is used.
 const FREE_BLOCKS_MIN: u64 = 16;
 
-/// The first failure to print a result.
+/// The message of the first error that occurred while writing to standard output.
 static FAILURE: OnceLock<String> = OnceLock::new();
 
 /// How a command prints its result.
@@ -65,8 +65,9 @@ pub(crate) fn table(headings: &[&str]) -> Table {
     table
 }
 
-/// Prints lines to standard output. A failure to print does not stop the command, because its exit
-/// code must still report the outcome of its work. See [`failure`].
+/// Prints lines to standard output. A write error does not abort the command, so that the exit code
+/// can still report whether the command's actual work succeeded. The error is saved, and
+/// [`failure`] returns it.
 pub(crate) fn line(text: &str) {
     let _ = rows(&format!("{}\n", escaped_lines(text.trim_end())));
 }
@@ -148,12 +149,13 @@ fn closed_within(timeout: Option<&Timespec>) -> bool {
             .intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// Waits until the reader of standard output closes it. A failed write would detect that too, but
-/// only once there is something to write, which may never happen. This function never returns if
-/// the output is a file, or a terminal that stays open.
+/// Waits until the program that reads standard output closes the pipe. A failed write would also
+/// detect a closed pipe, but the command may have nothing to write for a long time. This function
+/// never returns if the output is a file, or a terminal that stays open.
 ///
 /// # Cancel safety
-/// A thread keeps waiting until the process exits, so call this only once.
+/// If the future is dropped, a thread keeps waiting until the process exits. So call this function
+/// only once.
 pub(crate) async fn unread() {
     if !tokio::task::spawn_blocking(|| closed_within(None))
         .await

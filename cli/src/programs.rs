@@ -17,8 +17,9 @@ pub(crate) enum Program {
 }
 
 impl Program {
-    /// Returns the program to run when this executable is invoked by this name. The container image
-    /// holds the executable once, with a link for each name.
+    /// Returns the program to run when this executable is invoked as `name`, or `None` for the
+    /// normal command line. The container image has a single executable, with a link to it for each
+    /// program name.
     pub(crate) fn called(name: &OsStr) -> Option<Self> {
         match Path::new(name).file_name()?.to_str()? {
             "pubsub-broker" => Some(Self::Broker("pubsub-broker")),

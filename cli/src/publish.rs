@@ -30,8 +30,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Maximum number of records whose outcome has not been checked yet. It is enough for several
-/// batches.
+/// Maximum number of records that have been handed to the producer but whose results have not been
+/// checked yet. The limit is large enough for several batches to be in flight.
 const TICKETS_MAX: usize = 10_000;
 /// The default time for which requests to brokers are retried.
 const RETRY_DEADLINE: Duration = Duration::from_secs(60);
@@ -389,8 +389,9 @@ async fn stream(
     stop: &Notify,
 ) -> Result<(), Failure> {
     let (tickets, mut outcomes) = mpsc::channel(TICKETS_MAX);
-    // A failed record stops publishing immediately. An unreadable line stops it only after the
-    // preceding lines are published.
+    // If a record fails to publish, `try_join!` stops feeding further lines immediately. An invalid
+    // input line is instead returned inside `Ok`, so that the records from earlier lines are still
+    // published and counted.
     let feeding = async {
         tokio::select! {
             biased;
@@ -439,8 +440,9 @@ async fn feed(
             tokio::time::sleep_until(started + due).await;
         }
         sent = sent.saturating_add(1);
-        // Reserve the slot for the ticket first, so that an accepted record is counted even if this
-        // future is cancelled.
+        // Reserve space in the `tickets` channel before sending the record. The record's ticket
+        // (its pending result) can then be queued without waiting, so it is not lost if this future
+        // is cancelled.
         let Ok(room) = tickets.reserve().await else {
             return Ok(());
         };
@@ -451,8 +453,8 @@ async fn feed(
                 bytes,
                 ticket,
             }),
-            // The producer has stopped because an earlier batch failed. That batch's tickets report
-            // the cause.
+            // The producer has stopped because an earlier batch failed. No error is returned here,
+            // because the results of that batch's records already report the cause.
             Err(PublishError::Closed) => return Ok(()),
             Err(error) => return Err(at_line(Refusal::new(error.to_string()))),
         }

@@ -101,7 +101,8 @@ struct RestoredTopic {
     records: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed_records: Option<u64>,
-    /// The partitions whose offsets are lower than in the backup, and by how much.
+    /// The partitions whose restored records have lower offsets than in the backup, each with the
+    /// difference.
     moved: Vec<MovedPartition>,
 }
 
@@ -123,8 +124,9 @@ struct Restored {
 #[derive(Clone, Copy)]
 struct Target<'a> {
     topic: &'a SavedTopic,
-    /// Whether the records are published again because they cannot be imported. Offsets then start
-    /// at 0 and timestamps are new.
+    /// Whether the topic is restored by publishing its records as new records, because the import
+    /// API cannot be used. The restored offsets then start at 0, and the records get new
+    /// timestamps.
     republished: bool,
     /// Whether the topic already exists and has an owner, such as the operator. The owner's
     /// settings are kept.
@@ -262,8 +264,9 @@ impl<'a> Restore<'a> {
             failures.extend(failed);
             self.can_continue().await.then_some(())?;
         }
-        // Tenants and grants are restored last, so that no application can publish to a topic that
-        // is not restored yet, and no quota rejects the restored records.
+        // Restore tenants and grants last. If grants were restored earlier, applications could
+        // publish to a topic that is still being restored. If tenants were restored earlier, their
+        // quotas could reject the restored records.
         let admin = self.client.admin();
         let mut restored = Restored {
             topics,
@@ -296,7 +299,8 @@ impl<'a> Restore<'a> {
         let mut too_old = false;
         let is_plain = self.manifest.version == FORMAT_PLAIN;
         for topic in &self.manifest.topics {
-            // An empty import changes nothing, and shows whether imports are supported and allowed.
+            // Probe with an empty import. It changes nothing, but its result shows whether the
+            // brokers support imports and whether the token may use them.
             let probe = if too_old {
                 Ok(())
             } else {
@@ -314,8 +318,8 @@ impl<'a> Restore<'a> {
                     too_old = true;
                     Ok(true)
                 }
-                // A quota error is not a failure yet, because the topic may already have all its
-                // records.
+                // Do not fail on a quota error yet. An earlier run may already have restored all of
+                // the topic's records, in which case nothing more has to be written.
                 Err(error) if is_over_quota(&error) => Ok(false),
                 Err(error) => match error.problem_code() {
                     Some(ProblemCode::TopicNotFound | ProblemCode::UnexpectedEnd) => Ok(false),
@@ -405,7 +409,8 @@ impl<'a> Restore<'a> {
         responds.then_some(())
     }
 
-    /// Restores the state that depends on a topic's records.
+    /// Restores the parts of a topic that must come after its records: consumer progress, work
+    /// queue settings, delayed records, and the topic's remaining settings.
     async fn finish(
         &self,
         Target {
@@ -430,8 +435,9 @@ impl<'a> Restore<'a> {
                     if self.manifest.version == FORMAT_PLAIN {
                         state::commit_offsets(&admin, topic, group, republished).await?;
                     }
-                    // Configure the group after restoring its offsets. A group that has no offsets
-                    // and starts at the end of the log would skip the records.
+                    // Apply the work queue settings only after the group's offsets are restored. If
+                    // the settings make the queue start at the latest offset, a group without
+                    // offsets would skip all restored records.
                     for settings in group.work.iter().filter(|work| work.topic == topic.name) {
                         admin.configure_group(name, settings).await?;
                     }
@@ -445,8 +451,9 @@ impl<'a> Restore<'a> {
                     Err(error) => return Err(error.into()),
                 }
             }
-            // Import delayed records after the regular ones, because overdue records are published
-            // immediately.
+            // Import delayed records only after the regular records, because the brokers publish
+            // overdue delayed records to the topic immediately. That must not happen while its
+            // partitions are still being restored.
             state::import_delayed(&backup, origin, topic).await?;
             if owned {
                 Ok(())
@@ -461,8 +468,9 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Creates a topic unless it exists. Omits the limits that would reject or immediately delete some
-/// of the restored records. Returns whether the topic has an owner.
+/// Creates a topic unless it already exists. The topic is created without the limits, such as
+/// retention, that would reject or immediately delete some of the restored records. Returns true if
+/// the topic already exists and has an owner, such as the Kubernetes operator.
 async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
     match admin.topic(&topic.name).await {
         Ok(found) if found.partitions.len() == topic.logs.len() => {
@@ -500,7 +508,8 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
     }
 }
 
-/// Applies the settings that were omitted when the topic was created.
+/// Applies the topic's saved settings, such as retention limits. `create` leaves them out so that
+/// they do not interfere with restoring the records.
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
     let change = TopicPatch::like(&topic.config)
         .with_replication_factor(None)

@@ -117,7 +117,7 @@ async fn write_dead_letter(
     let Some(copy) = copy else {
         // The failed record is itself a dead letter in its dead-letter topic, so it is not copied
         // again. Finishing the job therefore discards the record, which is allowed only if a worker
-        // explicitly requested it. Otherwise the record keeps being redelivered.
+        // reported the failure as permanent. Otherwise the record keeps being redelivered.
         return Ok(if dead_letter.by_worker {
             DeadLetterOutcome::Done
         } else {

@@ -18,9 +18,11 @@ use std::collections::BTreeMap;
 
 /// Holds a manifest for each finished backup.
 pub(crate) const BACKUPS: &str = "backups";
-/// Holds a checkpoint for each running or interrupted backup.
+/// The folder that holds a checkpoint (a record of the progress so far) for each running or
+/// interrupted backup.
 pub(crate) const RUNS: &str = "runs";
-/// Holds the chunks, in a folder for each run.
+/// The folder that holds the chunks of backed-up data. It has a subfolder for each run of
+/// `pubsub backup`.
 pub(crate) const DATA: &str = "data";
 
 /// A prefix of a bucket.
@@ -67,7 +69,8 @@ struct Document<'a> {
     content: &'a RawValue,
 }
 
-/// Returns a new run id, which also becomes the id of the run's backup. Ids sort by time.
+/// Returns a new id for one run of `pubsub backup`. If the run finishes, the resulting backup has
+/// the same id. Ids sort in order of creation.
 pub(super) fn new_id() -> String {
     format!(
         "{}-{:08x}",
@@ -135,7 +138,8 @@ impl Bucket {
 
     fn failure(&self, what: &str, name: &str, error: &object_store::Error) -> Failure {
         self.failed.set(true);
-        // Only the innermost error distinguishes a refused connection from an unknown certificate.
+        // Add the innermost cause to the message, because the outer errors look the same for
+        // different problems, such as a refused connection and an untrusted certificate.
         let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
             error.source()
         });
@@ -254,7 +258,8 @@ impl Bucket {
         Ok(content)
     }
 
-    /// Checks that a listing of [`DATA`] has a chunk at its full length.
+    /// Checks that `data`, a listing of the [`DATA`] folder, contains `chunk` with the expected
+    /// length.
     pub(super) fn check_listed(&self, data: &Listing, chunk: &Chunk) -> Result<(), Failure> {
         let name = || format!("{DATA}/{}", chunk.object);
         let overhead = if self.key.is_some() {

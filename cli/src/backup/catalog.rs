@@ -193,7 +193,8 @@ pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
     }
 }
 
-/// Prints the intact backups, and reports errors for the others.
+/// Checks the backups with the given ids. Prints a summary of each intact backup, and reports an
+/// error for each corrupt one.
 async fn report(
     bucket: &Bucket,
     ids: Vec<String>,
@@ -232,9 +233,11 @@ async fn report(
     failures.into_result()
 }
 
-/// Returns the named backup, or else the newest. Without a name, it fails if the bucket has backups
-/// of several clusters or topic selections. The newest could then be the wrong one, such as a
-/// backup of an empty cluster.
+/// Returns the backup with the id `named`, or the newest backup if no id is given.
+///
+/// If no id is given, fails when the bucket has backups of different clusters or of different
+/// selections of topics. The newest backup might then not be the intended one. For example, it
+/// could be a backup of a new, empty cluster.
 pub(crate) async fn choose(
     bucket: &Bucket,
     named: Option<&str>,

@@ -1,11 +1,13 @@
-//! Finds the pending delayed records. For each partition that they will be delivered to, it also
-//! finds the end offset up to which the backup saves that partition. Every record is then saved
-//! exactly once: either as pending, or as a delivered record below that end offset.
+//! Collects the pending delayed records for a backup.
 //!
-//! Each partition of the internal topic is read to its end. Then the end offsets of its target
-//! partitions are looked up, and reading continues until the deliveries that were in flight have
-//! logged their offsets. A record that was delivered at or above the end offset is saved as
-//! pending.
+//! A delayed record can be delivered to its target partition while the backup runs, so it could be
+//! saved twice or not at all. To prevent that, this module also chooses the end offset up to which
+//! each target partition is saved. A record that was delivered below that offset is saved as part
+//! of the partition. Any other record is saved as pending.
+//!
+//! Delayed records wait in an internal topic. Each partition of that topic is read to its end, and
+//! then the end offsets of its target partitions are looked up. Reading then continues until the
+//! deliveries that were in flight have recorded their offsets in the target partitions.
 
 use super::manifest::Manifest;
 use super::partition::Source;
@@ -25,12 +27,13 @@ const ENDS_AT_ONCE: usize = 32;
 /// Maximum number of attempts to look up the end offsets of the target partitions. The lookup is
 /// repeated if the internal topic was trimmed past records that had not been read yet.
 const ATTEMPTS_MAX: u32 = 5;
-/// How long to wait for deliveries in flight. After that their records stay pending, and may be
-/// restored twice.
+/// How long a backup waits for deliveries of delayed records that are in flight. After this time,
+/// their records are saved as pending. If those records are also in the saved part of their target
+/// partition, they are restored twice.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// A delayed batch in the spool.
+/// A batch of delayed records whose content is held in the spool (the backup's temporary storage).
 pub(super) struct Waiting {
     /// The topic's index in the manifest.
     pub(super) topic: usize,
@@ -40,8 +43,9 @@ pub(super) struct Waiting {
     pub(super) records: u32,
     /// Whether its delivery has begun.
     is_claimed: bool,
-    /// Whether the batch was delivered at or above the end offset up to which its partition is
-    /// saved.
+    /// Whether the batch was delivered too late to be in the saved part of its target partition,
+    /// that is, at or above the backup's end offset for that partition. Such a batch is saved as
+    /// pending.
     is_after_end: bool,
 }
 
@@ -49,8 +53,9 @@ pub(super) struct Waiting {
 /// failed.
 type Ends = BTreeMap<(usize, u32), Option<Offset>>;
 
-/// Spools the delayed records, and stores the end offsets in the manifest. Returns the pending
-/// batches, sorted by topic, partition and due time.
+/// Copies the delayed records into `spool`, and stores in the manifest the offset up to which each
+/// of their target partitions must be saved. Returns the pending batches, sorted by topic,
+/// partition and due time.
 pub(super) async fn collect(
     client: &Client,
     manifest: &mut Manifest,
@@ -102,8 +107,8 @@ async fn ends(client: &Client, manifest: &Manifest, waiting: &BTreeMap<u64, Wait
         .collect();
     let ends = partitions.into_iter().map(|(index, partition)| async move {
         let source = Source::new(client, manifest.version, &manifest.topics[index], partition);
-        // Ignore errors. They recur when the partition is saved, and must not stop the other
-        // topics.
+        // Ignore a failed lookup, so that one failing topic does not stop the backup of other
+        // topics. The same error occurs again, and is reported, when the partition is saved.
         ((index, partition), source.end().await.ok())
     });
     futures::stream::iter(ends)
@@ -112,13 +117,14 @@ async fn ends(client: &Client, manifest: &Manifest, waiting: &BTreeMap<u64, Wait
         .await
 }
 
-/// Reads one partition of the internal topic.
+/// Reads one partition of the internal topic in which delayed records wait.
 struct Reader<'a> {
     backup: &'a Backup,
     topics: &'a BTreeMap<String, usize>,
     cursor: u64,
     by_id: BTreeMap<u64, Waiting>,
-    /// Empty until the ends are looked up, and again after a trim has invalidated them.
+    /// The end offsets of the target partitions. Empty until they are looked up. Cleared again if
+    /// the internal topic is trimmed past unread records, because the lookup must then be repeated.
     ends: Ends,
 }
 
@@ -127,9 +133,10 @@ impl Reader<'_> {
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<Option<u64>, Failure> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
-            // The first removed range is the trimmed part of the log. If it includes unread
-            // records, the offsets at which they were delivered are lost, so the end offsets must
-            // be looked up again.
+            // The first range in `page.removed` is the trimmed beginning of the log. If that range
+            // extends past the cursor, some records were trimmed before they were read. They may
+            // have recorded the offsets of deliveries, so the end offsets of the target partitions
+            // must be looked up again.
             if page
                 .removed
                 .first()
@@ -144,8 +151,9 @@ impl Reader<'_> {
                 };
                 let partition = added.partition;
                 let due_ms = added.due_ms;
-                // Once the end offsets are known, a batch for a partition without one must have
-                // been published during the backup, and is skipped.
+                // After the end offsets have been looked up, skip a batch whose target partition
+                // has no entry in `ends`. Such a batch must have been published after the backup
+                // began.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
                     let place = spool
                         .add(&serde_json::to_vec(added).expect("plain data"))
@@ -200,8 +208,9 @@ impl Reader<'_> {
         one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
     }
 
-    /// Continues reading until every delivery that began before the ends were looked up has
-    /// finished. Returns whether the ends are still valid.
+    /// Keeps reading the internal topic until every delivery that began before the end offsets were
+    /// looked up has finished, or until `DELIVERY_WAIT` has passed. Returns false if a trim has
+    /// invalidated the end offsets in the meantime.
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;

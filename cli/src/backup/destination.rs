@@ -112,7 +112,7 @@ impl LineWriter<'_> {
         }
     }
 
-    /// Returns the entry for the manifest.
+    /// Finishes writing, and returns the file's entry for the manifest.
     pub(super) async fn finish(mut self) -> Result<SavedFile, Failure> {
         self.saved.sha256 = match self.to {
             LinesTo::File(file) => file.finish()?.1,
@@ -135,12 +135,13 @@ pub(super) enum LogWriter<'a> {
     Chunks(ChunkWriter<'a>),
 }
 
-/// Splits a partition into chunks, and uploads those that the bucket lacks.
+/// Splits a partition's batches into chunks, and uploads the chunks that are not in the bucket yet.
 pub(super) struct ChunkWriter<'a> {
     upload: &'a Upload<'a>,
     partition: (TopicId, u32),
     compacted: bool,
-    /// The chunks that were uploaded earlier. The first `complete` of them are reused unchanged.
+    /// This partition's chunks that earlier backup runs uploaded. The first `known.complete` chunks
+    /// are reused without reading their records again.
     known: Uploaded,
     done: Vec<Chunk>,
     cutter: Cutter,
@@ -217,7 +218,8 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Completes the entry for the manifest with what was written.
+    /// Finishes writing, and returns the manifest entry `log` with the record count, the size, and
+    /// the checksum or chunks filled in.
     pub(super) async fn finish(self, log: SavedLog) -> Result<SavedLog, Failure> {
         match self {
             Self::File { file, records } => {
@@ -232,7 +234,8 @@ impl LogWriter<'_> {
             Self::Chunks(mut writer) => {
                 let cut = writer.cutter.cut();
                 writer.add(cut).await?;
-                // The first chunk may hold records that have been deleted since.
+                // Do not count records below the log start. The first chunk may be reused from an
+                // earlier backup, and so may hold records that have since been deleted.
                 let live = |chunk: &Chunk| {
                     chunk
                         .extent

@@ -1,5 +1,5 @@
-//! Authenticated encryption of objects. An object is bound to its name, so that one cannot be
-//! substituted for another.
+//! Authenticated encryption of the objects in a backup bucket. Each object's name is authenticated
+//! with its content, so an object that is copied to another name fails to decrypt.
 
 use crate::exit::Failure;
 use aes_gcm::aead::{Aead, Payload};
@@ -25,7 +25,8 @@ pub(super) struct Key(Hmac<Sha256>);
 /// Why an object cannot be decrypted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Undecrypted {
-    /// The key does not match. The text completes a sentence that begins with the object's name.
+    /// The key does not match. The string is the rest of an error message that begins with the
+    /// object's name, such as "is encrypted with another key".
     Key(&'static str),
     Corrupt,
 }
@@ -74,7 +75,8 @@ impl Key {
             .into()
     }
 
-    /// Each object has a key of its own, so the nonce can be constant.
+    /// Returns the cipher for the object with this salt. Each object's key is derived from its own
+    /// random salt, so a constant nonce is safe.
     fn cipher(&self, salt: &[u8]) -> Aes256Gcm {
         Aes256Gcm::new_from_slice(&self.derive(b"pubsub backup object", salt))
             .expect("a key of 32 bytes")
@@ -102,8 +104,8 @@ impl Key {
     }
 }
 
-/// Returns an object's content. If a key is given, an unencrypted object is rejected, because
-/// anybody could have written it.
+/// Returns an object's content, decrypted if necessary. If a key is given, an unencrypted object is
+/// rejected, because it is not authenticated and could have been forged.
 pub(super) fn decrypt(
     key: Option<&Key>,
     name: &str,

@@ -38,7 +38,8 @@ impl Failures {
             .for_each(|(subject, failure)| self.add_about(subject, failure));
     }
 
-    /// Returns whether a topic has an error of its own.
+    /// Returns whether an error was recorded for the topic itself. Errors of groups in that topic
+    /// do not count.
     pub(crate) fn has(&self, topic: &str) -> bool {
         self.0.contains_key(&format!("topic {topic}"))
     }
@@ -54,7 +55,8 @@ impl Failures {
         client.admin().brokers().await.is_ok()
     }
 
-    /// Prints all errors but the last, and returns that one for the exit code.
+    /// Prints every error except the last one. The last error is returned, so that it determines
+    /// the command's exit code.
     pub(crate) fn into_result(self) -> Result<(), Failure> {
         let mut all: Vec<_> = self
             .0

@@ -33,13 +33,14 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
 }
 
 const NAME: &str = "manifest.json";
-/// The first format, with batches as HTTP readers receive them. It is still written for brokers
-/// that cannot export.
+/// The original backup format, which stores batches in the form in which HTTP readers receive them.
+/// It is still written if the brokers are too old to have the export API.
 pub(crate) const FORMAT_PLAIN: u32 = 1;
 /// The current format, with batches as they are stored, plus consumer progress, delayed records and
 /// grants.
 pub(crate) const FORMAT_STORED: u32 = 2;
-/// The format in buckets: the same files, each split into chunks that backups share.
+/// The format of backups in a bucket. It has the same files as `FORMAT_STORED`, but each file is
+/// split into chunks, and several backups can share a chunk.
 pub(crate) const FORMAT_CHUNKED: u32 = 3;
 /// Maximum number of characters of a topic's name that are used in its directory name.
 const NAME_CHARACTERS: usize = 200;
@@ -115,9 +116,9 @@ pub(crate) struct SavedTopic {
     /// The number of records in `delayed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed_records: Option<u64>,
-    /// The end offset of each partition at the time its delayed records were saved. The partition
-    /// is saved only up to this offset, because later records may be deliveries of those same
-    /// delayed records.
+    /// The end offset of each partition at the time its pending delayed records were saved. The
+    /// partition is saved only up to this offset. Later records could be those same delayed records
+    /// after their delivery, which the backup would then contain twice.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,
 }
@@ -166,8 +167,8 @@ pub(crate) struct SavedLog {
     pub(crate) chunks: Vec<Chunk>,
 }
 
-/// A consumer group's committed offsets and queue settings. They are looked up before the records,
-/// so that no offset is past the end of the saved records.
+/// A consumer group's committed offsets and queue settings. The backup fetches them before it saves
+/// the topics' records, so that no committed offset is past the end of the saved records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedGroup {
     pub(crate) group: GroupId,
@@ -382,8 +383,9 @@ impl Manifest {
         }
     }
 
-    /// Returns the key of the backup's series. Backups in the same series supersede each other. A
-    /// backup with omissions never supersedes one without.
+    /// Returns the key of the series that this backup belongs to. Within a series, a newer backup
+    /// supersedes the older ones. Two backups are in the same series if they have the same cluster
+    /// and the same selection of topics, and if either both or neither of them omit data.
     pub(super) fn series(&self) -> (Option<ClusterId>, Vec<String>, bool) {
         (
             self.cluster_id,

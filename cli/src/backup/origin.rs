@@ -27,8 +27,9 @@ pub(crate) enum Origin<'a> {
 }
 
 impl<'a> Origin<'a> {
-    /// Opens a saved partition for reading. It may skip ahead, but never past the last batch before
-    /// `offset`.
+    /// Opens a saved partition for reading. Chunks that are not needed to read from `offset` may be
+    /// skipped. The reader always returns the last batch before `offset`, and may return earlier
+    /// batches too.
     pub(crate) fn log(self, log: &'a SavedLog, offset: Offset) -> Result<Reader<'a>, Failure> {
         let first = log
             .chunks
@@ -130,16 +131,17 @@ impl Reader<'_> {
 /// Verifies stored files and chunks against manifests.
 pub(crate) struct Verifier<'a> {
     origin: Origin<'a>,
-    /// The listing of the bucket's chunks. If it is set, chunks are not downloaded, and only their
-    /// lengths are checked against it.
+    /// The listing of the bucket's chunks, for a quick verification. If this is `Some`, the
+    /// verifier does not download chunks, and only checks that each one is listed with the expected
+    /// length.
     data: Option<Listing>,
     /// The chunks verified so far. Backups share chunks, and each needs to be read only once.
     verified: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Verifier<'a> {
-    /// Creates a verifier. Unless it is `thorough`, it does not download chunks, which are verified
-    /// anyway when they are read.
+    /// Creates a verifier. If `thorough` is false, chunks in a bucket are only checked for their
+    /// presence and length. Their checksums are still verified later, when the chunks are read.
     pub(crate) async fn new(origin: Origin<'a>, thorough: bool) -> Result<Self, Failure> {
         let data = match origin {
             Origin::Bucket(bucket) if !thorough => Some(bucket.list(DATA).await?),
@@ -152,7 +154,8 @@ impl<'a> Verifier<'a> {
         })
     }
 
-    /// Removes missing or corrupt entries from the manifest, and returns their errors.
+    /// Verifies the files of a backup. Removes from `manifest` each topic, and the grants or
+    /// tenants, whose files are missing or corrupt. Returns the errors for the removed entries.
     pub(crate) async fn check(
         &self,
         manifest: &mut Manifest,

@@ -16,9 +16,9 @@ use pubsub_core::wire::error::ProblemCode;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Number of pages without progress after which saving a partition fails.
+/// Saving a partition fails after this many read requests that make no progress.
 const STALLED_MAX: u32 = 60;
-/// Pause after a page without progress.
+/// Pause after a read request that made no progress.
 const STALLED_PAUSE: Duration = Duration::from_millis(500);
 
 /// Where a partition is read from.
@@ -56,8 +56,9 @@ impl Source {
         };
         let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
         let mut page = ExportPage::default();
-        // Brokers without export do not report the log start, so infer it from the first batch. In
-        // a compacted topic, records deleted by retention cannot be distinguished from a gap.
+        // Brokers without the export API do not report the log start, so infer it from the offset
+        // of the first batch. In a compacted topic this works only for a read from offset 0.
+        // Elsewhere, missing records could have been removed by either retention or compaction.
         let first = |page: &BatchPage| {
             page.batches
                 .first()
@@ -66,8 +67,9 @@ impl Source {
         if from == 0 {
             page.log_start = first(&read);
         } else if !self.compacted && first(&read) > from {
-            // Records are missing before the first batch. Look up the actual log start, because
-            // they may only be a gap in a topic that used to be compacted.
+            // Records are missing between `from` and the first batch. Retention may have deleted
+            // them, or compaction may have removed them if the topic was compacted in the past.
+            // Read from the beginning of the log to find the actual log start.
             page.log_start = first(&plain.read(None).await?);
         }
         page.next = read
@@ -79,8 +81,9 @@ impl Source {
         Ok(page)
     }
 
-    /// Returns whether the log still has the last batch of `saved`, which implies that it has all
-    /// earlier ones. Also returns true if those batches have expired.
+    /// Returns whether the broker's log still contains the last batch of `saved`. If it does, the
+    /// log has not diverged from any of the saved batches. Also returns true if retention has
+    /// already deleted all of `saved`.
     async fn still_has(&self, saved: &Extent) -> Result<bool, CallError> {
         let page = self.page(saved.end - 1).await?;
         Ok(page.log_start >= saved.end
@@ -90,8 +93,8 @@ impl Source {
                 .is_some_and(|batch| saved.ends_with(batch)))
     }
 
-    /// Returns the writer and, if part of the log is already saved, the log start and the last
-    /// saved extent.
+    /// Returns a writer for the partition. If chunks from an earlier backup run can be reused, also
+    /// returns the partition's log start and the offset range (extent) of the last reused chunk.
     async fn writer<'a>(
         &self,
         to: Destination<'a>,
@@ -124,9 +127,10 @@ impl Source {
         Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
     }
 
-    /// Checks that `batch` continues the saved part of the log, so that two diverged logs are never
-    /// joined. If the leader epoch has changed, an unclean election may have truncated records that
-    /// were already saved.
+    /// Checks that `batch` continues the part of the log that is already saved, so that the backup
+    /// never mixes two diverged versions of the log. The check is needed only if the leader epoch
+    /// has changed, because an unclean leader election may then have truncated records that were
+    /// already saved.
     async fn check_continues(&self, last: Option<Extent>, batch: &Batch) -> Result<(), Stop> {
         let comparable = !self.compacted && self.plain.is_none();
         match last.filter(|last| comparable && last.epoch != batch.leader_epoch()) {
@@ -269,8 +273,9 @@ struct Span {
 }
 
 impl Span {
-    /// Starts over at the new log start if retention has deleted records that were not saved yet,
-    /// so that the backup has no hole. Returns whether it started over.
+    /// If retention has deleted records before they could be saved, restarts the span at the new
+    /// log start. Otherwise the backup would have a gap in its offsets. Returns whether the span
+    /// was restarted.
     fn skip_expired(&mut self, log_start: Offset) -> bool {
         let overtaken = log_start > self.next;
         if overtaken {
@@ -287,8 +292,9 @@ impl Span {
             if batch.end_offset() <= self.next || self.next >= self.end {
                 continue;
             }
-            // Compaction has removed a record here in favor of a newer one. Extend the end so that
-            // the newer record is saved too, or the backup would lack that key.
+            // Compaction has removed a record here, because a newer record has the same key. That
+            // newer record may lie beyond the planned end, so extend the end to the high watermark.
+            // Otherwise the backup could lack the key entirely.
             if batch.base_offset() > self.next || batch.is_sparse() {
                 self.end = self.end.max(page.high_watermark);
             }

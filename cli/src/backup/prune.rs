@@ -1,7 +1,7 @@
 //! Deletes old backups from a bucket, and the chunks that are no longer referenced.
 //!
-//! A run (one execution of `pubsub backup`) can inherit a chunk from another run only while a
-//! manifest or a checkpoint references that chunk, and chunk names are never reused. A chunk that
+//! A run (one execution of `pubsub backup`) can reuse a chunk from an earlier run only while a
+//! manifest or a checkpoint references that chunk. New chunks always get new names. A chunk that
 //! becomes unreferenced therefore stays unreferenced, and may be deleted at any later time.
 
 use super::bucket::{BACKUPS, Bucket, DATA, RUNS, Unread};
@@ -12,8 +12,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Maximum number of passes over the references. A pass is repeated if runs started or ended in the
-/// meantime.
+/// Maximum number of times that pruning lists the manifests and checkpoints to find the referenced
+/// chunks. The listing is repeated if a backup started or finished in the meantime.
 const PASSES_MAX: usize = 10;
 
 /// What was deleted.
@@ -41,7 +41,8 @@ fn stops(bucket: &Bucket, folder: &str, id: &str, unread: Unread) -> Failure {
     }
 }
 
-/// Deletes the backups that are older than `keep`, except the newest of each series.
+/// Deletes the backups that are older than `keep`, and then all unreferenced chunks. The newest
+/// backup of each series (see `Manifest::series`) is always kept.
 pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Failure> {
     let mut ids = Vec::new();
     let mut backups = Vec::new();
@@ -77,12 +78,14 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
 }
 
 async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
-    // List the chunks before the checkpoints and manifests. A run writes its checkpoint before any
-    // chunk, so the passes below find the run that owns each listed chunk.
+    // List the chunks before listing the checkpoints and manifests. A backup writes its checkpoint
+    // before it uploads any chunk. For every chunk listed here, the loop below therefore finds the
+    // checkpoint or manifest of the backup that uploaded it, unless that has been deleted.
     let mut chunks = bucket.list(DATA).await?;
     let mut seen = BTreeSet::new();
-    // A run that finishes during a pass replaces its checkpoint with a manifest, and that pass
-    // could miss both. So repeat until a pass finds no new checkpoint or manifest.
+    // A backup that finishes during one iteration replaces its checkpoint with a manifest, and the
+    // iteration could miss both objects. So repeat until an iteration finds no new checkpoint or
+    // manifest.
     for pass in 0..PASSES_MAX {
         let before = seen.len();
         for folder in [RUNS, BACKUPS] {

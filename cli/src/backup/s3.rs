@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// Timeout for one request, which transfers up to 32 MiB.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// High enough that `--retry-for` is the effective limit on retries.
+/// Maximum number of retries of one request. It is deliberately so high that the time limit
+/// `--retry-for` is always reached first.
 const RETRIES_MAX: usize = 10_000;
 
 /// Options of the commands that use object storage.
@@ -125,7 +126,7 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
     if let Some(endpoint) = endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    // This fails only if a provider is already installed.
+    // Ignore the error, which only means that a TLS crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let built = builder.with_bucket_name(bucket).build();
     built.map_err(|error| Failure::usage(format!("can't configure the S3 client: {error}")))

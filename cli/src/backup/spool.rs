@@ -20,7 +20,8 @@ pub(super) struct Location {
     pub(super) length: usize,
 }
 
-/// Entries in the order of their arrival.
+/// Temporary storage that holds entries in the order in which they were added. It uses a local
+/// file, or chunks in the backup's bucket.
 pub(super) struct Spool<'a> {
     bytes: u64,
     backing: Backing<'a>,

@@ -65,9 +65,9 @@ async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Fa
     Ok(all)
 }
 
-/// Adds the topics that were created since the backup began. The saved progress may show a job as
-/// dead-lettered into a topic that was created only then, and the backup would otherwise lose that
-/// job.
+/// Adds the topics that were created since the backup began to the manifest. One of them may be a
+/// new dead-letter topic. The saved consumer progress may already count a job as moved to that
+/// topic, so the job would be lost if the topic were not saved.
 async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
     let known: BTreeSet<String> = manifest
         .topics
@@ -80,8 +80,8 @@ async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), 
         .map(SavedTopic::from)
     {
         let end = Source::new(client, manifest.version, &topic, 0).end().await;
-        // Skip a forbidden topic. The manifest already states that it omits what the token may not
-        // read.
+        // Skip a topic that the token may not read. No extra note is needed, because the manifest
+        // already states that such topics are omitted.
         if !end.is_err_and(|error| error.problem_code() == Some(ProblemCode::Forbidden)) {
             manifest.topics.push(topic);
         }

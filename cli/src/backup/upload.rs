@@ -1,9 +1,12 @@
-//! One run of a backup into a bucket.
+//! One run of `pubsub backup` that writes into a bucket.
 //!
-//! Runs need neither a lock nor conditional writes, which not every server supports. Each run
-//! writes only objects whose names contain its own id. Until the run writes its manifest, its
-//! checkpoint protects those objects from pruning, along with the chunks that it inherits from
-//! earlier runs.
+//! Concurrent runs cannot conflict, because each run writes only objects whose names contain its
+//! own id. They therefore need neither a lock nor conditional writes, which not every server
+//! supports.
+//!
+//! Until a run writes its manifest, it keeps a checkpoint object in the bucket. The checkpoint
+//! prevents pruning from deleting the run's own chunks, and the chunks that the run reuses
+//! (inherits) from earlier runs.
 
 use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
 use super::manifest::{Manifest, checksum};
@@ -17,22 +20,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
-/// A checkpoint that has not been written for this long is pruned.
+/// If a run's checkpoint has not been updated for this long, the run counts as abandoned, and
+/// pruning deletes the checkpoint.
 pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 /// Bounds of the time between checkpoints.
 const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of manifests and checkpoints that are searched for chunks that can be reused.
 const SOURCES_MAX: usize = 16;
-/// Maximum number of attempts to start. A start is retried if a run that it inherits from was
-/// deleted in the meantime.
+/// Maximum number of attempts to start a backup run. A new run reuses chunks from earlier runs, so
+/// its start is retried if one of those earlier runs is deleted at the same time.
 const STARTS_MAX: usize = 5;
 
-/// The content of `runs/ID`.
+/// The progress of an unfinished backup run, stored in the bucket as the object `runs/ID`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// The names of all objects from other runs that this run may reuse. The set never changes, so
-    /// any version of the checkpoint protects them all from pruning.
+    /// The names of all chunks from earlier runs that this run may reuse. Pruning does not delete
+    /// them. The set is fixed when the run starts, so it does not matter which version of the
+    /// checkpoint a concurrent pruning reads.
     pub(crate) pinned: BTreeSet<String>,
     logs: BTreeMap<TopicId, BTreeMap<u32, Uploaded>>,
     /// The chunks of JSON lines files.
@@ -65,8 +70,9 @@ impl Checkpoint {
         }
     }
 
-    /// For each topic in the manifest, inherits the chunks of the newest run that has that topic.
-    /// Also returns the folders and ids of the runs that it inherited from.
+    /// Builds the initial checkpoint of a new backup run. For each topic in `manifest`, the
+    /// checkpoint lists as reusable the chunks of the newest earlier run that saved that topic.
+    /// Also returns the folder and id of each earlier run whose chunks are listed.
     async fn inherit(
         bucket: &Bucket,
         manifest: &Manifest,
@@ -143,13 +149,15 @@ impl Checkpoint {
 pub(super) struct Upload<'a> {
     pub(super) bucket: &'a Bucket,
     pub(super) id: String,
-    /// The listing of the bucket's chunks, taken after the first checkpoint protected the inherited
-    /// chunks from pruning.
+    /// The listing of the bucket's chunks. It is taken after this run's first checkpoint is
+    /// written. From then on, pruning does not delete the chunks that this run reuses, so the
+    /// listing stays valid for them.
     data: Listing,
     checkpoint: RefCell<Checkpoint>,
     changed: Cell<bool>,
-    /// When the last checkpoint was sent. Not an `Instant`, which stands still while the machine is
-    /// suspended.
+    /// When the upload of the last checkpoint began. This is not an `Instant`, because an `Instant`
+    /// does not advance while the machine is suspended, and the checkpoint keeps aging during that
+    /// time.
     renewed: Cell<SystemTime>,
     objects: Cell<u64>,
     /// Bytes of the chunks that this run has uploaded.
@@ -157,7 +165,8 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Starts a run by writing its first checkpoint. A `full` run inherits nothing.
+    /// Starts a backup run by writing its first checkpoint. If `full` is true, the run reuses no
+    /// chunks from earlier runs.
     pub(super) async fn start(
         bucket: &'a Bucket,
         manifest: &Manifest,
@@ -169,8 +178,9 @@ impl<'a> Upload<'a> {
                 checkpoint = Checkpoint::default();
                 used = Vec::new();
             }
-            // Give every topic an entry, even an empty one. If this run is interrupted, the next
-            // run then inherits from this one instead of searching older runs.
+            // Give every topic an entry in the checkpoint, even if the entry is empty. If this run
+            // is interrupted, the next run then continues from this checkpoint for every topic,
+            // instead of reusing chunks from older runs.
             manifest
                 .topics
                 .iter()
@@ -178,8 +188,9 @@ impl<'a> Upload<'a> {
             let id = new_id();
             let renewed = SystemTime::now();
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
-            // Check that the runs inherited from still exist. If they do, their chunks cannot have
-            // been pruned before the new checkpoint was written.
+            // Check that the earlier runs whose chunks will be reused still exist. If they do,
+            // pruning cannot have deleted those chunks yet, and from now on the new checkpoint
+            // protects them.
             let runs = bucket.list(RUNS).await?;
             let backups = bucket.list(BACKUPS).await?;
             if used
@@ -256,7 +267,8 @@ impl<'a> Upload<'a> {
         Ok(chunk)
     }
 
-    /// Uploads a chunk of lines, unless a chunk with the same content was already uploaded.
+    /// Uploads a chunk of a JSON lines file, unless a chunk with the same content was already
+    /// uploaded.
     pub(super) async fn add_lines(&self, content: Vec<u8>) -> Result<Chunk, Failure> {
         let sha256 = checksum(&content);
         let is_same = |chunk: &&Chunk| chunk.sha256 == sha256 && self.exists(chunk);

@@ -12,7 +12,7 @@ const SHOWN_MAX: usize = 60;
 /// One replica, with the records that were read from it and not compared yet.
 #[derive(Debug)]
 pub(super) struct Replica {
-    /// The broker that holds it.
+    /// The broker that holds the replica.
     pub(super) broker: BrokerId,
     records: VecDeque<ReadRecord>,
     next: Offset,
@@ -42,9 +42,9 @@ impl Replica {
         self.next
     }
 
-    /// Returns the known end of the records that consumers may read from this replica. If its last
-    /// read returned no records, the end is the offset read so far, even if its high watermark is
-    /// higher.
+    /// Returns the end offset of the records that are known to be readable from this replica.
+    /// Normally this is its high watermark. If the last read returned no records, it is the current
+    /// read position instead, even if the high watermark is higher.
     pub(super) fn end(&self) -> Offset {
         if self.records.is_empty() {
             self.next
@@ -76,7 +76,7 @@ pub(super) enum Finding {
     Difference(Difference),
     /// A replica can't be read.
     Unreadable {
-        /// The broker that holds it.
+        /// The broker that holds the unreadable replica.
         broker: BrokerId,
         /// The first offset that can't be read.
         offset: Offset,
@@ -85,17 +85,17 @@ pub(super) enum Finding {
     },
 }
 
-/// The first difference of a partition.
+/// The first difference found between two replicas of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Difference {
     pub(super) offset: Offset,
     /// The field that differs: `offset`, `timestamp`, `key`, `headers` or `value`.
     pub(super) field: &'static str,
-    /// One replica.
+    /// The broker with the first of the two differing replicas.
     pub(super) left: BrokerId,
     /// A description of what `left` holds.
     pub(super) left_holds: String,
-    /// The other replica.
+    /// The broker with the second of the two differing replicas.
     pub(super) right: BrokerId,
     /// A description of what `right` holds.
     pub(super) right_holds: String,
@@ -171,8 +171,10 @@ impl fmt::Display for Finding {
 /// independently, so a missing record is legitimate if a newer record with the same key follows.
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
-    /// The offsets of records that a replica lacks but another one has, by broker and key. A newer
-    /// record must supersede each of them or delete its key.
+    /// Records that are missing from one replica but present on another. Maps the broker that lacks
+    /// the record, and the record's key, to the record's offset. An entry is removed when a newer
+    /// record or tombstone with that key is found. Any entry that remains at the end is a real
+    /// difference.
     owed: BTreeMap<(BrokerId, String), Offset>,
 }
 

@@ -55,13 +55,14 @@ struct Survivor {
     has: Remains,
 }
 
-/// The recovery plan: which broker continues the cluster, and which data will be missing.
+/// The recovery plan: which surviving broker becomes the only voter, and which data will be
+/// missing.
 #[derive(Debug, PartialEq, Serialize)]
 struct Plan {
     /// The broker that becomes the only voter.
     broker: BrokerId,
     address: String,
-    /// Voters that did not report any surviving state.
+    /// The voters that did not respond, or that no longer have the cluster's metadata.
     lost: Vec<BrokerId>,
     /// Partitions without a surviving in-sync replica.
     incomplete: Vec<Incomplete>,
@@ -78,7 +79,8 @@ struct Incomplete {
     log_end: Option<u64>,
 }
 
-/// Reports what has survived, and performs the recovery if the lost voters are named.
+/// Reports which brokers and data have survived. Performs the recovery only if the user has listed
+/// the lost voters with `--lost`.
 pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let mut plan = plan(&survivors(&client).await?)?;
@@ -118,7 +120,8 @@ async fn ask(client: &Client, addresses: &BTreeSet<String>) -> Result<Vec<Surviv
     answers.into_iter().filter_map(Result::transpose).collect()
 }
 
-/// Returns a broker's surviving state, or `None` if it does not respond or has a new volume.
+/// Returns the metadata and replica state that a broker still has. Returns `None` if the broker
+/// does not respond, or if it has a new, empty volume.
 async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Failure> {
     let Ok(only) = client.transport().only(address) else {
         return Ok(None);
@@ -190,9 +193,9 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     })
 }
 
-/// Returns the log end of a partition's longest replica, and the broker that holds it. `index` is
-/// where to look first in each survivor's partition list, because most survivors list the partition
-/// at the same position.
+/// Returns the log end of a partition's longest replica, and the broker that holds that replica.
+/// `index` is the partition's likely position in each survivor's partition list. That position is
+/// checked first, to avoid searching the list.
 fn longest(
     survivors: &[Survivor],
     index: usize,
@@ -235,8 +238,9 @@ async fn give_leaders(
             return Ok(open);
         }
         for partition in &open {
-            // The election is rejected until a broker with a replica has rejoined. It is retried,
-            // and a partition that stays without a leader is reported at the end.
+            // Ignore a failure. The request is rejected until a broker that has a replica of the
+            // partition has rejoined the cluster. The loop retries it, and any partition that still
+            // has no leader at the deadline is reported.
             let _ = heir
                 .admin()
                 .elect(

@@ -11,7 +11,7 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::rebalance::RebalancePlan;
 use std::time::Duration;
 
-/// Interval between requests for the state.
+/// Interval between requests for the progress of a rebalance.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of moves that the table lists.
 const MOVES_SHOWN_MAX: usize = 50;

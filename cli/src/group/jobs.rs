@@ -65,7 +65,7 @@ fn job(text: &str) -> Result<JobId, &'static str> {
     JobId::parse(text).ok_or("use PARTITION:OFFSET, such as 0:41")
 }
 
-/// Prints one page of open jobs.
+/// Prints one page of a work queue's unfinished jobs.
 pub(super) async fn list(args: JobsArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let group = args.group.as_str();
@@ -108,7 +108,7 @@ fn shown(page: &JobList, now_ms: i64) -> String {
     format!("{jobs}{}", more.unwrap_or_default())
 }
 
-/// Retries waiting jobs, and prints how many there were.
+/// Makes jobs that are waiting for a retry due immediately, and prints how many jobs were affected.
 pub(super) async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let selected = args.jobs.len();

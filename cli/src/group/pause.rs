@@ -61,7 +61,8 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the topic of a group that has one work queue.
+/// Returns the topic of the group's only work queue. Fails if the group has no work queue, or more
+/// than one.
 async fn only_queue(admin: &Admin, group: &str) -> Result<String, Failure> {
     let status = match admin.group_status(group).await {
         Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {

@@ -92,7 +92,8 @@ enum From {
     Latest,
 }
 
-/// A filter condition. `None` matches all records.
+/// The value of one `--filter` option. `None` stands for `--filter none`, which matches all
+/// records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Filter(Option<Condition>);
 
@@ -129,8 +130,9 @@ fn dead_letter_mode(text: &str) -> Result<DeadLetterMode, &'static str> {
     }
 }
 
-/// Returns the reason if a condition probably does not mean what the user intends. Taken literally,
-/// such a condition would match nothing, so every record would be skipped.
+/// Checks a `--filter` condition for likely mistakes, such as an unsupported operator or stray
+/// quotes, and returns a description of the mistake. Such characters would be matched literally, so
+/// the condition would match nothing and every record would be skipped.
 fn misleading(what: &str, wanted: &str) -> Option<&'static str> {
     const QUOTES: [char; 2] = ['"', '\''];
     let name = what.strip_prefix("header:").unwrap_or(what);

@@ -13,8 +13,8 @@ pub(crate) const BROKERS_MAX: u32 = pubsub_core::limits::REPLICATION_FACTOR_MAX;
 pub(crate) struct LocalPlan {
     /// The number of brokers. Their ids start at 1.
     pub(crate) brokers: u32,
-    /// The number of brokers that form the cluster if the data directory is new. It is fixed for
-    /// the cluster's lifetime.
+    /// The number of brokers with which the cluster was first created. Those brokers are its
+    /// voters, so the number stays the same for the cluster's lifetime.
     pub(crate) founders: u32,
     /// The directory for data, logs and the cluster secret.
     pub(crate) data: PathBuf,
@@ -31,8 +31,9 @@ pub(crate) struct LocalPlan {
 /// The option that changes the Kafka ports.
 pub(crate) const KAFKA_OPTION: &str = "--kafka-port-base";
 
-/// The variable that enables automatic topic creation for Kafka clients. It is set to true unless
-/// the user has set it, because programs written for Kafka expect that behavior.
+/// The environment variable that enables automatic topic creation for Kafka clients. `pubsub local`
+/// sets it to true unless the user has set it, because programs written for Kafka expect topics to
+/// be created automatically.
 const AUTO_CREATE: &str = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS";
 
 /// One child process.
@@ -47,7 +48,7 @@ pub(crate) struct ChildPlan {
     pub(crate) env: Vec<(&'static str, String)>,
     /// The file that receives the process's output.
     pub(crate) log: PathBuf,
-    /// Base URL of its HTTP listener.
+    /// The base URL of the process's HTTP listener.
     pub(crate) url: String,
 }
 
@@ -155,7 +156,7 @@ impl LocalPlan {
             .join(",")
     }
 
-    /// Returns the process of the discovery service.
+    /// Returns the plan for starting the discovery service's process.
     pub(crate) fn discovery(&self) -> ChildPlan {
         ChildPlan {
             name: "discovery".to_owned(),
@@ -178,7 +179,7 @@ impl LocalPlan {
             .map(|base| format!("127.0.0.1:{}", u32::from(base) + id))
     }
 
-    /// Returns the process of one broker.
+    /// Returns the plan for starting the process of the broker `id`.
     pub(crate) fn broker(&self, id: u32) -> ChildPlan {
         let name = format!("broker-{id}");
         let mut env = vec![
@@ -212,8 +213,9 @@ impl LocalPlan {
             ));
         }
         if id > 1 {
-            // Only broker 1 gets the listener for external Kafka clients. They use a single
-            // address, and only one process can listen on it.
+            // Remove the settings of the listener for external Kafka clients from every broker
+            // except broker 1. All brokers would inherit the same port from the environment, and
+            // only one process can listen on it.
             env.extend(
                 [
                     "PUBSUB_KAFKA_OUTSIDE_PORT",

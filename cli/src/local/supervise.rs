@@ -74,8 +74,9 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
                 return;
             }
         };
-        // `Child::wait` closes the child's standard input, which would make the child stop. So take
-        // the pipe out of `child`, and keep it open here.
+        // Take the pipe to the child's standard input out of `child`, and keep it open here.
+        // Otherwise `Child::wait` would close the pipe, and the child stops when its standard input
+        // is closed.
         let lifeline = child.stdin.take();
         let pid = child.id().unwrap_or_default();
         tell(
@@ -119,7 +120,7 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
 }
 
 async fn tell(supervision: &Supervision, event: ChildEvent) {
-    // The receiver is closed only during shutdown.
+    // A failed send is ignored, because the receiver is closed only while the cluster shuts down.
     let _ = supervision.events.send(event).await;
 }
 
@@ -164,7 +165,7 @@ async fn stop(child: &mut Child) {
         .await
         .is_err()
     {
-        // Here too, the child may have just exited on its own.
+        // The error is ignored, because the child may have just exited on its own.
         let _ = child.kill().await;
     }
 }

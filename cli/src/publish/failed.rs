@@ -9,7 +9,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::wire::error::{Detail, ProblemCode};
 use tokio::sync::mpsc;
 
-/// A record that is not known to be published.
+/// A record whose publish failed or has an unknown outcome.
 #[derive(Debug)]
 pub(super) struct Failed {
     pub(super) line: u64,
@@ -17,8 +17,8 @@ pub(super) struct Failed {
     pub(super) error: PublishError,
 }
 
-/// Counts the outcomes of the records that were in flight when the first one failed. Returns the
-/// most severe failure.
+/// After the failure `first`, waits for the results of the records that are still in flight, and
+/// counts them in `report`. Returns the most severe of all the failures.
 pub(super) async fn settle(
     first: Failed,
     outcomes: &mut mpsc::Receiver<Sent>,
@@ -46,8 +46,8 @@ pub(super) async fn settle(
     })
 }
 
-/// Ranks a failure by severity. The lowest is a failure that another failure caused, then a
-/// definite failure, and the highest is an unknown outcome.
+/// Ranks a failure by severity. `Closed` ranks lowest, because it is only a consequence of an
+/// earlier failure. A definite failure ranks higher, and an unknown outcome ranks highest.
 fn gravity(error: &PublishError) -> u8 {
     match error {
         PublishError::Closed => 0,
@@ -56,8 +56,9 @@ fn gravity(error: &PublishError) -> u8 {
     }
 }
 
-/// Returns the input line of the record that caused a broker to reject a whole batch. Changes the
-/// error's location to be relative to that record.
+/// If a broker rejected a whole batch because of one record, returns that record's input line. Also
+/// removes the record's position in the batch from the field path in `error`, so that the path
+/// names only the field within the record.
 fn line_of(error: &mut PublishError, failed: &[Failed]) -> Option<u64> {
     let text = error.to_string();
     let PublishError::No(CallError::Refused { problem, .. }) = error else {
@@ -117,7 +118,9 @@ mod tests {
         assert!(failures.is_sorted_by(|one, other| gravity(one) < gravity(other)));
     }
 
-    /// Calls `line_of` with lines 5 to 7 rejected for one reason, and line 8 for another.
+    /// Calls `line_of` for a failure in which input lines 5 to 7 were rejected with `problem`, and
+    /// line 8 with an unrelated error. Returns the line that it found and the resulting error
+    /// message.
     fn refused(problem: Problem) -> (Option<u64>, String) {
         let refused = |problem| {
             PublishError::No(CallError::Refused {

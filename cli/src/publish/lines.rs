@@ -155,8 +155,9 @@ fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_ar
     }
 }
 
-/// Sends the lines that `next` returns, in chunks. `next` also returns whether reading the
-/// following line may block. `recovers` means that reading can continue after a bad line.
+/// Calls `next` repeatedly, and sends the resulting lines to `chunks` in groups. Along with each
+/// line, `next` returns whether reading the following line may block. `recovers` is true if `next`
+/// can continue after an invalid line.
 fn hand_over(
     mut next: impl FnMut() -> (Result<Option<Vec<u8>>, Refusal>, bool),
     reading: Reading,
@@ -172,7 +173,8 @@ fn hand_over(
         let (line, waits) = next();
         let line = match line {
             Ok(line) => line,
-            // Ignore errors in skipped lines, which were published earlier.
+            // Ignore errors in lines before `--from-line`. Those lines are skipped, because an
+            // earlier run already handled them.
             Err(_) if recovers && is_before(number) => continue,
             Err(refusal) => {
                 // The lines before the bad one are valid, so send them first. Send errors are

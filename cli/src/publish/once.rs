@@ -1,5 +1,5 @@
-//! `pubsub publish --idempotency-key`: the whole input is one request, which the brokers store
-//! once.
+//! `pubsub publish --idempotency-key`: publishes the whole input in a single request. If the
+//! command is repeated with the same key, the brokers do not store the records again.
 
 use super::failure_at;
 use super::lines::{Bad, Line, Lines};

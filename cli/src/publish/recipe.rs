@@ -65,8 +65,8 @@ impl Refusal {
     }
 }
 
-/// Returns an error's text with only the column as its position. The input line number is reported
-/// separately.
+/// Returns the text of a JSON error without its "line 1". Each input line is parsed on its own, so
+/// only the column is meaningful, and the input line number is reported separately.
 fn at_column(error: impl ToString) -> String {
     error
         .to_string()
@@ -170,8 +170,8 @@ impl Printed<'_> {
 }
 
 fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord), Refusal> {
-    // Reject arrays here, because the parser would treat the elements of an array as the fields of
-    // one record.
+    // Reject a JSON array explicitly. Serde would otherwise accept it, and assign its elements to
+    // the record's fields by position.
     if line.trim_start().starts_with('[') {
         let hint = Some("an array of records is accepted only if the array is the entire input");
         return Err(Refusal {

@@ -22,8 +22,8 @@ struct Counts {
     redrawn: Instant,
     /// The first line that is not known to be published.
     next_line: u64,
-    /// The number of later records that were acknowledged after a line failed. `None` if no line
-    /// has failed.
+    /// The number of records that were acknowledged although they come after the first failed line.
+    /// `None` if no line has failed.
     behind: Option<u64>,
 }
 
@@ -37,7 +37,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Starts the clock. The first line that is published is `from_line`.
+    /// Creates a report and starts measuring the elapsed time. `from_line` is the number of the
+    /// first input line that will be published.
     pub(super) fn new(quiet: bool, from_line: u64) -> Self {
         let now = Instant::now();
         let target = if quiet {

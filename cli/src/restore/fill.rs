@@ -11,14 +11,17 @@ use pubsub_core::record::{Batch, BatchBuilder, BatchError, Producer, Record};
 use pubsub_core::wire::error::ProblemCode;
 use uuid::Uuid;
 
-/// A batch is sent once it reaches this size. Every batch costs a sync on each replica, however
-/// small it is.
+/// A batch is sent once it reaches this many bytes. Batches are large because each one costs a disk
+/// sync on every replica, regardless of its size.
 const BATCH_BYTES: usize = 1 << 20;
-/// The number of records per producer epoch. Sequence numbers have 32 bits, and the last batch of
-/// an epoch may exceed this number.
+/// The number of records that are published under one producer epoch. Sequence numbers have 32 bits
+/// and restart in each epoch. The limit is only half their range, because the last batch of an
+/// epoch may extend past it.
 const TERM_RECORDS: u64 = 1 << 31;
 
-/// The maximum number of offsets in one gap batch, so that the gap fits in one producer epoch.
+/// The maximum number of offsets that one gap batch (a placeholder for records removed by
+/// compaction) may cover. The limit keeps the batch's sequence numbers within the range of one
+/// producer epoch.
 const GAP_MAX: u64 = 1 << 30;
 
 /// The maximum number of attempts to read a record that is stored but not yet committed.
@@ -115,8 +118,8 @@ impl<'a> Fill<'a> {
         let Some(last) = there.checked_sub(1) else {
             return Ok(None);
         };
-        // The last batch of a previous run may not be committed yet. Each read waits one second for
-        // it.
+        // Retry the read, because the last batch of an earlier restore attempt may not be committed
+        // yet. Each read waits up to one second for that batch.
         for _ in 0..READS_MAX {
             let page = self.to.read(Some(last)).await?;
             let mut records = page.batches.iter().flat_map(|batch| batch.records());
@@ -147,8 +150,9 @@ impl<'a> Fill<'a> {
         self.append(builder.build(0, LeaderEpoch(0), 0)).await
     }
 
-    /// Derives the batch's epoch and sequence number from its offset, so that a batch is not stored
-    /// twice if the response is lost.
+    /// Returns the producer id, epoch and sequence number for the next batch. The epoch and
+    /// sequence number are derived from the batch's offset. If a response is lost and the batch is
+    /// sent again, the broker therefore recognizes it as a duplicate.
     fn place(&self) -> Producer {
         let first_sequence = u32::try_from(self.next % TERM_RECORDS).expect("below 2^31");
         let epoch = u16::try_from(self.next / TERM_RECORDS).unwrap_or(u16::MAX);
@@ -159,8 +163,9 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// Appends a gap that ends before the offset `place`. The gap stands for records that
-    /// compaction had removed before the backup.
+    /// If the next record would not get the offset `place`, appends gap batches to skip the offsets
+    /// up to `place`. A gap batch is a placeholder for records that compaction had removed before
+    /// the backup was taken.
     async fn leave_out(&mut self, place: Offset) -> Result<(), Failure> {
         if place == self.next + u64::from(self.batch.count()) {
             return Ok(());

@@ -14,13 +14,13 @@ use pubsub_core::wire::error::ProblemCode;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A request is sent once it reaches this size. Every request costs a sync on each replica, however
-/// small it is.
+/// An import request is sent once it reaches this many bytes. Requests are large because each one
+/// costs a disk sync on every replica, regardless of its size.
 const REQUEST_BYTES: usize = 1 << 20;
 /// The maximum number of consecutive attempts without progress.
 const ATTEMPTS_MAX: u32 = 5;
-/// The maximum number of waits, each of `COMMIT_WAIT`, for the records that an earlier attempt
-/// imported to be committed.
+/// How many times to check whether the records that an earlier attempt imported have been
+/// committed. The checks are `COMMIT_WAIT` apart.
 const COMMIT_WAITS_MAX: u32 = 300;
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
 
@@ -84,8 +84,10 @@ impl Import<'_> {
                 .backup
                 .export(self.topic, self.log.partition, Offset::MAX)
                 .await?;
-            // Wait only for the restored records. After a completed restore, producers or a
-            // transaction marker may keep the log end ahead of the high watermark indefinitely.
+            // Wait only until the records from the backup are committed, not the whole log. If an
+            // earlier restore has completed, producers may already be writing to the partition.
+            // Their records or a transaction marker could keep the log end ahead of the high
+            // watermark indefinitely.
             let enough = state
                 .log_end
                 .min(*first_end.get_or_insert(state.log_end))
@@ -103,8 +105,9 @@ impl Import<'_> {
         Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are missing"))
     }
 
-    /// Checks that the partition's last record matches the backup, as it would after an earlier
-    /// attempt.
+    /// If the partition already has records, checks that they come from an earlier attempt to
+    /// restore this backup. It does so by comparing the last existing record with the backup's
+    /// record at the same offset.
     async fn check_existing(&self, state: &ExportPage) -> Result<(), Failure> {
         let complete = state.log_end >= self.log.end;
         let expired = state.log_start == self.log.end && state.log_end == self.log.end;
@@ -132,8 +135,9 @@ impl Import<'_> {
         Err(self.other_records())
     }
 
-    /// Warns about saved records that the partition has deleted. This is not an error, because
-    /// retention may have deleted them after an earlier run restored them.
+    /// Warns if the partition's log start is already past some records of the backup, so that those
+    /// records will not be restored. This is not an error, because an earlier run may have restored
+    /// them before retention deleted them.
     fn warn_of_deleted(&self, state: &ExportPage) {
         let deleted_end = state.log_start.min(self.log.end);
         if deleted_end > self.log.start {
@@ -184,7 +188,8 @@ impl Import<'_> {
             let Some(batch) = self.within(batch, next..self.log.end)? else {
                 continue;
             };
-            // A large batch may fill a request by itself.
+            // Send the pending batches first if this batch is large, because a large batch may need
+            // a whole request to itself.
             if batch.is_large() && !batches.is_empty() {
                 self.send(from..next, &std::mem::take(&mut batches)).await?;
                 from = next;
@@ -205,8 +210,10 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns the part of a batch that is within `wanted`. Only batches from a backup of format
-    /// version 1 can extend beyond that range, and those batches are in the plain format.
+    /// Returns the part of a batch that lies within the offsets `wanted`, or `None` if there is
+    /// none. Only a batch in the plain format can be split. That is sufficient, because only
+    /// batches from a backup of format version 1 can extend beyond `wanted`, and those are always
+    /// plain.
     fn within(&self, batch: Batch, wanted: Range<Offset>) -> Result<Option<Batch>, Failure> {
         let kept = batch.base_offset().max(wanted.start)..batch.end_offset().min(wanted.end);
         if kept.is_empty() || kept == (batch.base_offset()..batch.end_offset()) {

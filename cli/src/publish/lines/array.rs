@@ -17,14 +17,16 @@ enum ParserState {
     Continued,
 }
 
-/// Splits arrays at their commas. The caller must check that each element is valid JSON.
+/// Splits a JSON array into its elements at the top-level commas, without parsing the elements. The
+/// caller must check that each element is valid JSON.
 pub(super) struct Elements<R> {
     source: R,
     decoder: Decoder,
     /// The decoded text. `used` is the number of its bytes that were consumed.
     text: String,
     used: usize,
-    /// Set once no more text follows, because the input has ended or failed.
+    /// `Some` once the source has no more text: `Ok` if the input has ended, or the error message
+    /// if reading failed.
     end: Option<Result<(), String>>,
     place: ParserState,
 }

@@ -49,7 +49,8 @@ impl<R: Read> Source<R> {
     pub(super) fn begins_array(&mut self) -> Result<bool, Error> {
         self.peek()?;
         self.begun = true;
-        // Byte-order marks and the zero bytes of UTF-16 are skipped like white space.
+        // Look for the first printable ASCII byte. This skips white space, byte-order marks, and
+        // the zero bytes of UTF-16.
         let is_text = |byte: &u8| byte.is_ascii_graphic();
         let seen = self.seen.get_mut();
         let mut first = seen.iter().copied().find(is_text);
