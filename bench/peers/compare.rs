@@ -62,17 +62,19 @@ pub(crate) struct Args {
 
 /// How long a load runs on a new topic before it is measured.
 const PRIMING: Duration = Duration::from_millis(500);
-/// Kafka is considered warm once `STABLE_RUNS` consecutive runs of length `WARM_UP_RUN` have not
-/// exceeded its best earlier run by more than `STABLE_FACTOR`.
+/// Kafka is warmed up with runs of length `WARM_UP_RUN`. The warm-up is complete when the best
+/// speed of the last `STABLE_RUNS` runs is at most `STABLE_FACTOR` times the best speed of all
+/// earlier runs.
 const STABLE_RUNS: usize = 4;
 const WARM_UP_RUN: Duration = Duration::from_secs(2);
-/// The transaction rate is low, so the JIT compiler needs a longer run to show any progress.
+/// The length of one Kafka warm-up run for transaction workloads. Transactions run at a low rate,
+/// so it takes longer for JIT compilation to have a measurable effect.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
 /// If the topics of a load together hold more payload than this, they are replaced with empty ones
 /// before the next round. This bounds the disk space that the benchmark uses.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
-/// How much longer than planned a load may take.
+/// How much longer than its planned duration a workload may run before it fails with a timeout.
 const OVERRUN_MAX: Duration = Duration::from_secs(300);
 
 struct Benchmark<'a> {
@@ -180,8 +182,8 @@ fn systems(args: &Args) -> Vec<System> {
     all.into_iter().filter_map(system).collect()
 }
 
-/// Describes the processor, including whether it has SHA instructions. They affect the results of
-/// brokers that sign their replication traffic.
+/// Describes the processor, including whether it has SHA instructions. Brokers that sign their
+/// replication traffic are faster with these instructions.
 fn processor() -> String {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let field = |name: &str| {
@@ -257,8 +259,8 @@ impl Benchmark<'_> {
         Ok(cluster)
     }
 
-    /// Returns a target for each partition count and system, after running the load on it for
-    /// `PRIMING`. The targets of one system share a cluster.
+    /// Creates a topic for each combination of partition count and system, and primes it by running
+    /// the workload for `PRIMING`. All topics of one system are on the same cluster.
     async fn targets(&mut self, load: &Load) -> anyhow::Result<Vec<Target>> {
         let mut clusters = Vec::new();
         for system in self.systems.clone() {
@@ -317,7 +319,8 @@ impl Benchmark<'_> {
                         .measure(&mut target, &load, run.min(limit))
                         .await?
                         .outcome;
-                    // At a fixed rate, only the latency can improve.
+                    // The latency workload publishes at a fixed rate, so only its latency can
+                    // improve. Use the inverse of the median latency as its speed.
                     speeds.push(if matches!(load.work, Work::Latency(_)) {
                         1e3 / outcome.p50
                     } else {
@@ -340,7 +343,8 @@ impl Benchmark<'_> {
         Ok(())
     }
 
-    /// Checks the count of committed records, if the load has transactions, and removes the target.
+    /// Removes the target's topic. If the workload uses transactions, this first verifies the
+    /// number of committed records in the topic.
     async fn remove(&mut self, target: Target, load: &Load) -> anyhow::Result<()> {
         if let (Work::Transactions(_), Some(producers)) = (load.work, &mut self.producers) {
             tokio::time::timeout(OVERRUN_MAX, producers.finish(&target))
@@ -429,8 +433,8 @@ fn is_full(targets: &[Target], load: &Load) -> bool {
     targets.iter().map(|target| target.records).sum::<u64>() * load.bytes as u64 > PAYLOAD_BYTES_MAX
 }
 
-/// Returns the order of a round's targets, given their systems. The two builds swap places in even
-/// rounds.
+/// Returns the order in which to measure the targets in a round, as indexes into `systems`. In even
+/// rounds, the Pubsub build under test and the baseline build swap places.
 fn order(systems: &[&str], round: u32) -> Vec<usize> {
     let mut order: Vec<usize> = (0..systems.len()).collect();
     for (index, pair) in systems.windows(2).enumerate() {
@@ -441,8 +445,9 @@ fn order(systems: &[&str], round: u32) -> Vec<usize> {
     order
 }
 
-/// Returns whether the speed has stopped rising. It compares the best recent run with the best
-/// earlier run, because noise on a shared machine can only slow a run down.
+/// Returns whether the measured speed has stopped rising. The best recent run is compared with the
+/// best earlier run. The best runs are the most reliable, because noise on a shared machine can
+/// only slow a run down.
 fn is_stable(speeds: &[f64]) -> bool {
     let (earlier, recent) = speeds.split_at(speeds.len().saturating_sub(STABLE_RUNS));
     let best = |speeds: &[f64]| speeds.iter().copied().fold(0.0, f64::max);

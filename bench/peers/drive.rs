@@ -24,7 +24,7 @@ const BYTES: &str = "application/octet-stream";
 struct Publisher<'a> {
     target: &'a Target,
     shape: Shape,
-    /// The size of a record's value.
+    /// The size of a record's value, in bytes.
     bytes: usize,
     number: u32,
     route: &'a Route,
@@ -35,8 +35,8 @@ struct Publisher<'a> {
 /// Returns, for each connection of a load, how many records it has in flight.
 fn connections(shape: Shape, protocol: Protocol, leaders: u32) -> Vec<u32> {
     match (shape, protocol) {
-        // The publishers of one program share a Kafka producer, which has one connection to each
-        // leader.
+        // In a real application, all publishers share one Kafka producer, which has one connection
+        // to each leader. Divide the records in flight among those connections.
         (Shape::Single(records) | Shape::Spread(records), Protocol::Kafka) => (0..leaders)
             .map(|index| (records + index) / leaders)
             .filter(|share| *share > 0)

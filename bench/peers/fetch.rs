@@ -11,7 +11,7 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 
 /// The version of the request and its response.
 pub(crate) const VERSION: i16 = 4;
-/// The defaults of Kafka's consumer.
+/// The fetch size limits, which are the defaults of Kafka's consumer.
 const RESPONSE_BYTES_MAX: i32 = 50 << 20;
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 /// Byte positions in a record batch: the end of the length field, the checksum, the start of the
@@ -25,7 +25,8 @@ const RECORDS: usize = 61;
 /// start reading.
 pub(crate) fn request(topic: &str, from: &[(u32, u64)], wait_ms: i32) -> Bytes {
     let mut body = Writer::bare();
-    // A consumer request: wait for at least one byte, read uncommitted, one topic.
+    // The fields are: replica id -1 (a consumer), the maximum wait, a minimum of one byte, the
+    // maximum response size, the isolation level `read_uncommitted`, and one topic.
     body.i32(-1)
         .i32(wait_ms)
         .i32(1)

@@ -12,8 +12,8 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Counts records whose operation started at `since` and has just completed, and stores its
-    /// latency.
+    /// Adds `records` to the count for an operation that has just completed, and stores the
+    /// operation's latency, measured from `since`.
     pub(crate) fn add(&mut self, records: u64, since: Instant) {
         self.records += records;
         self.latencies.push(since.elapsed());
@@ -26,8 +26,8 @@ pub(crate) struct Outcome {
     pub(crate) records: u64,
     /// Records per second.
     pub(crate) rate: f64,
-    /// The median latency in milliseconds: of a request, of a transaction, or from publish to
-    /// consumption.
+    /// The median latency, in milliseconds. Depending on the workload, this is the duration of a
+    /// request, the duration of a transaction, or the time from publish to consumption.
     pub(crate) p50: f64,
     pub(crate) p99: f64,
 }
@@ -66,15 +66,17 @@ pub(crate) struct Figures {
     pub(crate) busiest_us: f64,
     /// CPU time of all servers together, in microseconds per record.
     pub(crate) all_us: f64,
-    /// Bytes that a server wrote for each byte of the values, averaged over the servers.
+    /// The write amplification: the bytes that a server wrote to disk per byte of record values,
+    /// averaged over the servers.
     pub(crate) written: f64,
     /// Memory use of the server that uses the most, in MiB.
     pub(crate) memory: f64,
 }
 
 impl Figures {
-    /// Computes the figures from the servers' resource usage before the load, at its end, and after
-    /// they have stopped writing.
+    /// Computes the results from three samples of the servers' resource usage. `before` was taken
+    /// before the workload, `after` at its end, and `settled` once the servers had stopped writing
+    /// to disk.
     pub(crate) fn new(
         outcome: Outcome,
         value_bytes: usize,

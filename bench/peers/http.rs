@@ -1,4 +1,5 @@
-//! Pubsub's HTTP API: HTTP/1.1 with one request in flight, HTTP/2 with many.
+//! Publishers for Pubsub's HTTP API. The HTTP/1.1 publisher has one request in flight, and the
+//! HTTP/2 publisher has many.
 
 use super::wire::{Answer, Wire};
 use anyhow::{Context, ensure};
@@ -143,7 +144,8 @@ impl Wire for Http2 {
             self.greeted = true;
             out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
             frame(SETTINGS, 0, 0, &[], out);
-            // Responses are small, so this window is large enough for a whole measurement.
+            // Enlarge the connection's flow-control window once. Responses are small, so the window
+            // lasts for the whole measurement and needs no further updates.
             frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes(), out);
             &self.first
         };

@@ -26,7 +26,8 @@ pub(crate) struct Kafka {
 pub(crate) enum Records {
     /// One batch of this many records.
     Batch(Bytes, u32),
-    /// The records that are waiting, spread evenly over the partitions. The batch at index `n` has
+    /// Each request carries all records that are waiting to be sent, spread evenly over the
+    /// partitions. The vector holds a pre-encoded batch for each size: the batch at index `n` has
     /// `n + 1` records.
     Waiting(Vec<Bytes>),
 }
@@ -79,7 +80,7 @@ fn varint(number: i64, out: &mut Vec<u8>) {
 
 const LZ4: u8 = 3;
 
-/// Returns a record batch, format 2.
+/// Encodes `values` as a Kafka record batch in message format 2.
 pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
     let mut records = Vec::new();
     for (offset, value) in (0..).zip(values) {
@@ -112,7 +113,9 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
     let now = i64::try_from(now.as_millis())
         .unwrap_or_default()
         .to_be_bytes();
-    // Attributes, last offset, first and newest timestamp, no producer, and the records.
+    // Build the part of the batch that the checksum covers: the attributes, the last offset delta,
+    // the first and the maximum timestamp, the unset producer fields, the record count and the
+    // records.
     let mut summed = vec![0, if compressed { LZ4 } else { 0 }];
     summed.extend_from_slice(&int(values.len() - 1));
     summed.extend_from_slice(&[now, now].concat());
@@ -132,7 +135,7 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
 /// Appends a Produce request with a batch for each of these partitions.
 pub(crate) fn produce(topic: &str, batches: &[(u32, Bytes)], number: u32, out: &mut Vec<u8>) {
     let mut head = Writer::bare();
-    // No transactional id, `acks=all`, a timeout of 30 s, one topic.
+    // The fields are: a null transactional id, `acks=all`, a timeout of 30 seconds, and one topic.
     head.nullable_string(None)
         .i16(-1)
         .i32(30_000)

@@ -11,10 +11,11 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Publishers take turns, so that a slow acknowledgement does not delay the next record.
+/// The number of publishers. They take turns, so that a slow acknowledgement does not delay the
+/// next record.
 const PUBLISHERS: u32 = 32;
-/// The delay before the first publish, so that the consumer's first request reaches the broker
-/// before it.
+/// The delay before the first publish. It gives the consumer's first request time to reach the
+/// broker before any record does.
 const HEAD_START: Duration = Duration::from_millis(10);
 const READ: ReadOptions = ReadOptions {
     binary: false,
@@ -43,9 +44,9 @@ pub(crate) async fn run(
     let publish = async |first: u32, mut client: Client| {
         for number in (first..total).step_by(PUBLISHERS as usize) {
             let mut since = begun + Duration::from_secs(number.into()) / rate;
-            // If the publisher is late because the system under test was slow, latency is measured
-            // from the scheduled time. Otherwise it is measured from the end of the sleep, which
-            // excludes the timer's own delay.
+            // If the publisher is early, it sleeps, and latency is measured from the end of the
+            // sleep to exclude the timer's own delay. If the publisher is late because the system
+            // under test was slow, latency is measured from the scheduled time.
             if Instant::now() < since {
                 tokio::time::sleep_until(since.into()).await;
                 since = Instant::now();

@@ -1,14 +1,14 @@
-//! The loads, and the systems that each one is applied to.
+//! Defines the benchmark's workloads, and which systems each workload runs against.
 
 use super::server::Kind;
 
 /// One workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
-    /// Its name in the tables.
+    /// The workload's name in the result tables.
     pub(crate) name: String,
     pub(crate) work: Work,
-    /// The size of a record's value.
+    /// The size of a record's value, in bytes.
     pub(crate) bytes: usize,
     /// The partition counts to measure. All of them are measured within each round, so that their
     /// results are comparable.
@@ -94,7 +94,8 @@ impl Load {
         Self { partitions, ..self }
     }
 
-    /// Returns the load over HTTP and over the Kafka protocol.
+    /// Returns two variants of this workload: one that uses HTTP, and one that uses the Kafka
+    /// protocol.
     fn in_both_protocols(self) -> [Self; 2] {
         let name = format!("{}, Kafka protocol", self.name);
         [
@@ -221,7 +222,7 @@ impl Load {
         )
     }
 
-    /// Returns the load that warms a system up for this one.
+    /// Returns the workload to run as a warm-up before this workload is measured.
     pub(crate) fn warm_up(&self) -> Self {
         match self.work {
             // Kafka's performance tool cannot be stopped after a given time. Imitate its producer
@@ -249,7 +250,9 @@ impl Load {
             // A NATS stream has no partitions, and NATS clients neither batch nor compress.
             (Kind::Nats { .. }, Work::Publish(Shape::Incompressible(_)) | Work::CatchUp(_)) => None,
             (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),
-            // Kafka's producer always batches, and syncing makes no difference to reads.
+            // Skip two cases for Kafka. One record per request is not measured, because Kafka's
+            // producer always batches. Reads are measured only without syncing, because syncing
+            // does not affect them.
             (Kind::Kafka { .. }, Work::Publish(Shape::Streams)) => None,
             (Kind::Kafka { sync }, Work::CatchUp(_)) => {
                 (in_kafka && !sync).then_some(Protocol::Kafka)

@@ -21,13 +21,13 @@ pub(crate) enum Kind {
     },
     /// Kafka. All in-sync replicas acknowledge each append, by default from memory.
     Kafka {
-        /// Whether each append is synced. This is a topic setting, so one cluster serves both
-        /// cases.
+        /// Whether each append is synced to disk. Kafka configures this per topic, so the same
+        /// cluster is used for runs with and without syncing.
         sync: bool,
     },
 }
 
-/// A program in one configuration.
+/// A system under test: a server program with a specific configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct System {
     pub(crate) name: &'static str,
@@ -55,14 +55,14 @@ pub(crate) struct Usage {
     pub(crate) memory_mib: u64,
 }
 
-/// Timeouts for a cluster or topic to become ready, for one attempt to check that, and for servers
-/// to exit.
+/// Timeouts. `START` limits the wait for a cluster or topic to become ready, `ATTEMPT` limits a
+/// single readiness check, and `EXIT` limits the wait for servers to exit.
 const START: Duration = Duration::from_secs(90);
 const ATTEMPT: Duration = Duration::from_secs(15);
 const EXIT: Duration = Duration::from_secs(10);
 const BETWEEN: Duration = Duration::from_millis(50);
-/// A cluster is considered idle once it has written nothing for `QUIET`, or at the latest after
-/// `QUIET_PERIODS_MAX` such periods.
+/// A cluster is considered idle once it has written nothing to disk for the duration `QUIET`. If it
+/// keeps writing, the benchmark stops waiting after `QUIET_PERIODS_MAX` periods of that length.
 const QUIET: Duration = Duration::from_millis(150);
 const QUIET_PERIODS_MAX: u32 = 40;
 
@@ -199,12 +199,12 @@ impl Cluster {
         pids.into_iter().map(usage).collect()
     }
 
-    /// Waits until the servers have stopped writing and the disk has caught up, so that deferred
-    /// work is counted for this cluster and does not slow down the next one. Returns the usage at
-    /// that time.
+    /// Waits until the servers have stopped writing and all data is flushed to disk, and returns
+    /// their resource usage at that time. The wait ensures that deferred writes are attributed to
+    /// this cluster, and do not slow down the next measurement.
     ///
     /// # Errors
-    /// When a server has exited, or `sync` cannot be run.
+    /// Fails if a server has exited, or if `sync` cannot be run.
     pub(crate) async fn settle(&self) -> anyhow::Result<Vec<Usage>> {
         let written = |usage: &[Usage]| usage.iter().map(|one| one.written_bytes).sum::<u64>();
         let mut usage = self.usage()?;
@@ -237,7 +237,8 @@ impl Drop for Cluster {
             .stderr(Stdio::null())
             .status();
         let deadline = Instant::now() + EXIT;
-        // A process holds its sockets until its last thread has exited.
+        // A process holds its sockets until its last thread has exited. A zombie process therefore
+        // counts as exited only if it has no other threads left.
         let exited =
             |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
         let runs = |pid: &u32| {
@@ -312,7 +313,8 @@ fn children(parent: u32) -> Vec<u32> {
     lists.split_whitespace().flat_map(str::parse).collect()
 }
 
-/// Returns the process id of the child of `parent` that is the broker on `port`.
+/// Returns the process id of the broker that listens on `port`. Only the child processes of
+/// `parent` are searched.
 fn listener(parent: u32, port: u16) -> anyhow::Result<u32> {
     let wanted = format!("BROKER_HTTP_PORT={port}");
     for pid in children(parent) {

@@ -7,7 +7,8 @@ use pubsub_core::kafka::Api;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Larger than any response that the benchmark requests.
+/// The maximum size of the input buffer, in bytes. It is larger than any response that the
+/// benchmark requests.
 const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// A connection for the Kafka or the NATS protocol.

@@ -30,8 +30,9 @@ impl Row {
         median(self.rounds.iter().map(column).collect())
     }
 
-    /// Divides each round's figure by the figure of the same round in `other`, so that changes in
-    /// the machine's speed over time cancel out.
+    /// Returns one ratio per round: this row's value in `column`, divided by the value of `other`
+    /// in the same round. Comparing within a round cancels out changes in the machine's speed over
+    /// time.
     fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
         self.rounds
             .iter()

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A counter for unique topic names, because the Kafka cluster outlives its topics.
+/// A counter that makes topic names unique. Unique names are needed because the same Kafka cluster
+/// is reused for many workloads.
 static TOPICS: AtomicU32 = AtomicU32::new(0);
 
 /// The topic and cluster that a load runs against.
@@ -93,8 +94,8 @@ impl Target {
         Client::open(self.protocol, &route.address, &self.topic).await
     }
 
-    /// Frees the topic's disk space. For systems other than Kafka, the cluster is stopped when its
-    /// last target is dropped.
+    /// Frees the topic's disk space. On Kafka, this deletes the topic. For other systems, the whole
+    /// cluster and its data are removed when the last `Target` that uses the cluster is dropped.
     pub(crate) async fn remove(self) -> anyhow::Result<()> {
         if !matches!(self.system.kind, Kind::Kafka { .. }) {
             return Ok(());
@@ -125,7 +126,8 @@ async fn create_topic(
         "{topic} has {} partitions",
         placements.len()
     );
-    // A broker may be listed as a leader before it acts as one.
+    // The metadata may list a broker as a leader before the broker is ready to serve the partition.
+    // Read from each leader to confirm that it is ready.
     for route in routes(&placements, Via::Leader, |broker| {
         cluster.kafka_address(broker)
     }) {

@@ -1,5 +1,5 @@
-//! Transaction loads, which use Kafka's Java client. One JVM serves every system and round, so that
-//! the client is equally warm for all of them.
+//! Transaction workloads, which use Kafka's Java client. The same JVM is used for every system and
+//! round, so that all measurements benefit equally from JIT compilation of the client.
 
 use super::figures::Outcome;
 use super::target::Target;
@@ -14,7 +14,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 /// Records in each transaction.
 const RECORDS: u32 = 100;
 
-/// The running `Transactions.java`.
+/// A handle to the running Java program `Transactions.java`, which hosts the transactional
+/// producers.
 pub(crate) struct Producers {
     commands: ChildStdin,
     responses: BufReader<ChildStdout>,

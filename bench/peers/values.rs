@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 
-/// Returns pseudorandom numbers from xorshift. Their quality does not matter, as long as they do
-/// not compress.
+/// Returns pseudorandom numbers from a xorshift generator. The numbers only need to be
+/// incompressible, so their statistical quality does not matter.
 fn numbers(seed: u32) -> impl Iterator<Item = u64> {
     let mut state = (u64::from(seed) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     std::iter::repeat_with(move || {
@@ -47,8 +47,8 @@ pub(crate) struct Numbered {
 }
 
 const DIGITS: usize = 16;
-/// The number of different fillers, which is a prime. A filler is the text that follows the number
-/// in a value.
+/// The number of different fillers. A filler is the text that follows the number in a generated
+/// value. This count is a prime number.
 const FILLERS: u16 = 65_521;
 
 impl Numbered {

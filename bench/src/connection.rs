@@ -101,7 +101,8 @@ impl Connection {
     }
 }
 
-/// Returns a key that neither this run nor an earlier one has used.
+/// Returns an idempotency key that has not been used in this run or in any earlier run of the
+/// benchmark.
 fn next_key() -> String {
     static RUN: LazyLock<u128> =
         LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());

@@ -38,7 +38,8 @@ pub(crate) async fn stream(
         };
         rest.extend_from_slice(data);
         figures.arrived(count(&rest), data.len());
-        // Keep the end of the buffer, which may hold the start of the next record's prefix.
+        // Keep the last few bytes of the buffer, because the `event: record` prefix of the next
+        // record may be split across two chunks.
         rest.drain(..rest.len().saturating_sub(RECORD.len() - 1));
     }
     Ok(figures)

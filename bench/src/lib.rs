@@ -187,8 +187,8 @@ async fn leader(broker: &str, topic: &str) -> anyhow::Result<String> {
     let leader = leader["api_base"]
         .as_str()
         .context("the leader has no address")?;
-    // If `broker` is reached through a tunnel, the leader's advertised address may belong to a
-    // different cluster on this machine.
+    // Check that the leader belongs to the same cluster as `broker`. If `broker` is reached through
+    // a tunnel, the leader's advertised address may point to a different cluster on this machine.
     ensure!(
         cluster_id(leader).await? == cluster_id(broker).await?,
         "the leader's address {leader} belongs to another cluster; use --spread to measure through {broker}"

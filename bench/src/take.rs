@@ -51,8 +51,8 @@ pub(crate) async fn work(
     Ok(figures)
 }
 
-/// Extracts the receipts from a response by text search. The load's values never contain the search
-/// pattern.
+/// Extracts the job receipts from a response by searching the text instead of parsing the JSON.
+/// This is safe because the benchmark's record values never contain the search pattern.
 fn receipts(answer: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(answer);
     text.split(RECEIPT)

@@ -1,5 +1,6 @@
-//! Authentication: tokens, tickets, service accounts and OIDC users.
-//! [`pubsub_core::access::Rights`] decides what a caller may do.
+//! Authenticates callers by static tokens, by tickets that are signed with the cluster secret, and
+//! by the tokens of service accounts and OIDC users. [`pubsub_core::access::Rights`] decides what a
+//! caller may do.
 
 mod account;
 mod denied;
@@ -77,7 +78,7 @@ pub(crate) struct Credential {
     /// The expiry time, in milliseconds since the Unix epoch.
     ends: i64,
     /// The fingerprint of the key that signed a service account's or user's token. The token is
-    /// valid only while that key is listed.
+    /// valid only while that key is among the issuer's current keys.
     key: Option<Arc<str>>,
     /// The data needed to check whether a service account's token is revoked.
     account: Option<Arc<AccountToken>>,
@@ -122,13 +123,14 @@ struct Shared {
     config: AccessConfig,
     secret: Option<Arc<PeerSecret>>,
     images: watch::Receiver<Option<Arc<Image>>>,
-    /// Returns whether the image lists this process as admitted to the cluster. Only then is the
-    /// image recent enough to justify denying a request.
+    /// Returns whether the cluster metadata lists this broker process as admitted to the cluster.
+    /// Until then, the broker's metadata may be outdated, so the broker must not deny a request
+    /// based on it.
     is_admitted: Box<dyn Fn() -> bool + Send + Sync>,
     /// The credentials of accepted tokens, keyed by token. Rejected tokens are never cached.
     subjects: RwLock<HashMap<String, Credential>>,
     rights: RwLock<HashMap<Identity, Found>>,
-    /// The image's service account keys, parsed.
+    /// A cache of the parsed service account keys from the cluster metadata.
     accounts: RwLock<Option<Arc<Accounts>>>,
     told: RwLock<HashMap<String, Instant>>,
 }
@@ -144,7 +146,7 @@ pub(crate) enum Principal {
     System,
     /// Any client, while authentication is off.
     Anybody,
-    /// It is not yet known whether authentication is required.
+    /// A client that arrived before this broker knew whether the cluster requires authentication.
     Undecided,
     /// A client whose token was checked. Holds its credential, or the reason why authentication
     /// failed.
@@ -187,8 +189,8 @@ impl Access {
         }))
     }
 
-    /// Returns whether a denial would be final. While this is false, the broker may still lack
-    /// grants and keys that the rest of the cluster has.
+    /// Returns whether this broker can deny requests definitively. While this is false, the broker
+    /// may still lack grants and keys that the rest of the cluster has.
     pub(crate) fn is_ready(&self) -> bool {
         !self.requires_token() || (self.0.is_admitted)()
     }
@@ -230,7 +232,8 @@ impl Access {
         })
     }
 
-    /// Authenticates an ID token that an issuer created for the console, and returns the principal.
+    /// Authenticates the ID token that an OIDC issuer created for a login to the web console, and
+    /// returns the principal.
     pub(crate) async fn who_logged_in(
         &self,
         issuer: &str,
@@ -257,7 +260,7 @@ impl Access {
         who()
     }
 
-    /// Returns the issuers with which the console can log in.
+    /// Returns the OIDC issuers through which users can log in to the web console.
     pub(crate) fn login_providers(&self) -> Vec<LoginProvider> {
         if self.mode() == Some(AccessMode::Off) {
             vec![]
@@ -316,7 +319,8 @@ impl Access {
                 .iter()
                 .map(|byte| format!("{byte:02x}"))
                 .collect();
-            // The token's grant determines when it expires.
+            // The credential itself never expires. The expiry time of a static token is stored in
+            // the grant that lists the token.
             let found = Credential::lasting(Identity::Token(sha256));
             if !self.rights(&found.identity).is_known() {
                 return Ok(found);
@@ -346,7 +350,8 @@ impl Access {
             key,
             account,
         };
-        // The broker that issued the ticket may know a key that this broker has not learned yet.
+        // The ticket may refer to a signing key that the issuing broker knows but this broker has
+        // not learned yet. If that is possible, return a retryable denial instead of a final one.
         let is_ready = self.is_ready();
         if let (Some(key), Err(denied)) = (&found.key, self.check_origin(&found)) {
             let issuer = self.issuer_of(&found.identity);
@@ -406,13 +411,14 @@ impl Access {
         self.0.config.issuers.named(user.issuer())
     }
 
-    /// Returns the principal for an identity that needs no token: either another broker has
-    /// authenticated it, or it was stored as part of a setting.
+    /// Returns the principal for `identity` without checking a token. Use this for an identity that
+    /// another broker has already authenticated, or that was stored as part of a setting.
     pub(crate) fn on_behalf_of(&self, identity: Identity) -> Principal {
         self.principal(None, || Ok(Credential::lasting(identity)))
     }
 
-    /// Returns the owner of a token that has neither expired nor been revoked.
+    /// Returns the identity in the credential, or an error if authentication failed or the token
+    /// has expired or been revoked.
     fn valid<'a>(&self, known: &'a Result<Credential, Denied>) -> Result<&'a Identity, Denied> {
         let credential = known.as_ref().map_err(Clone::clone)?;
         if crate::clock::wall_ms() >= credential.ends {
@@ -421,8 +427,8 @@ impl Access {
         self.check_origin(credential).map(|()| &credential.identity)
     }
 
-    /// Checks that a token's signing key is still listed, and that its service account still
-    /// exists.
+    /// Checks that a token's signing key is still among the issuer's current keys. For a service
+    /// account's token, also checks that the account still exists.
     fn check_origin(
         &self,
         Credential {
@@ -474,8 +480,9 @@ impl Access {
             }
             rights => decide(rights),
         };
-        // Decide again after the readiness check, because the image that admits this broker may
-        // have arrived since the first decision.
+        // After a denial, check readiness and then decide again. The cluster metadata that makes
+        // this broker ready may have arrived after the first decision, and may contain the missing
+        // grant.
         decide().or_else(|_| {
             if self.is_ready() {
                 decide()
@@ -485,8 +492,9 @@ impl Access {
         })
     }
 
-    /// Returns a hint to append to the denial message for a tenant's member, whose most likely
-    /// mistake is a name without the tenant's prefix.
+    /// Returns a hint about the tenant's name prefix, to be appended to a denial message. When a
+    /// member of a tenant is denied, the most likely cause is a name that lacks the prefix. The
+    /// hint is empty for other callers.
     fn prefix_hint(&self, rights: &Rights) -> String {
         let hint = rights.tenants().next().and_then(|name| {
             let prefix = self.0.images.borrow().as_ref()?.tenants.get(&**name)?.prefix.clone();

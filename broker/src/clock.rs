@@ -1,4 +1,4 @@
-//! The wall clock, and how far it is trusted.
+//! Reads the wall clock, and derives a trusted time from it that ignores brief jumps of the clock.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -6,13 +6,15 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 /// A step (a sudden change) of the wall clock of up to this many milliseconds is accepted
 /// immediately.
 const STEP_MS_MAX: u64 = 2_000;
-/// A larger step is accepted once it has lasted this many milliseconds.
+/// A sudden change of the wall clock that exceeds `STEP_MS_MAX` is accepted only after it has
+/// persisted for this many milliseconds.
 const STEP_LASTS_MS: i64 = 300_000;
-/// For this many milliseconds after the machine has booted, every step is accepted immediately,
-/// because that is when its clock is set.
+/// For this many milliseconds after the machine has booted, any sudden change of the wall clock is
+/// accepted immediately. A machine usually sets its clock during that period.
 const BOOTING_MS: i64 = 600_000;
-/// Deletion by age is suspended while the trusted time differs by more than this many milliseconds
-/// from the expected time, which is the time at startup plus the time elapsed since.
+/// Records are not deleted by age while the wall clock appears to have jumped by more than this
+/// many milliseconds. The jump is the difference between the trusted time and the expected time.
+/// The expected time is the time at startup plus the time that has elapsed since.
 const JUMP_MS_MAX: u64 = 3_600_000;
 
 /// A monotonic clock that keeps running while the machine is suspended, as the wall clock does.
@@ -61,8 +63,8 @@ fn steady_ms() -> i64 {
 static CLOCK: LazyLock<Mutex<Clock>> =
     LazyLock::new(|| Mutex::new(Clock::new(wall_ms(), steady_ms())));
 
-/// Returns the time for record timestamps, in milliseconds since the Unix epoch. A wall clock that
-/// is briefly wrong does not affect it.
+/// Returns the time for record timestamps, in milliseconds since the Unix epoch. The result follows
+/// the wall clock, but ignores a jump of the wall clock that lasts only briefly.
 pub(crate) fn trusted_ms() -> i64 {
     CLOCK
         .lock()
@@ -77,13 +79,14 @@ pub(crate) fn deletion_ms() -> Option<i64> {
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
 }
 
-/// Computes the trusted time, which is the steady clock plus an offset. It cannot detect a wall
-/// clock that was already wrong at startup.
+/// Computes the trusted time, which is the monotonic (steady) clock plus an offset that follows the
+/// wall clock. This type cannot detect a wall clock that was already wrong at startup.
 struct Clock {
     offset_at_start: i64,
     offset: i64,
-    /// A step that is not accepted yet: the wall clock's new offset from the steady clock, and the
-    /// steady time at which that offset was first seen.
+    /// A sudden change of the wall clock that has not been accepted yet. The first value is the
+    /// wall clock's new offset from the monotonic clock. The second value is the monotonic time at
+    /// which that offset was first seen.
     step: Option<(i64, i64)>,
 }
 
@@ -152,8 +155,8 @@ mod tests {
         Clock::new(START, HOUR)
     }
 
-    /// Returns the error of the trusted time after `passed` milliseconds, if the wall clock is off
-    /// by `error`.
+    /// Reads `clock` at `passed` milliseconds after the start, while the wall clock is wrong by
+    /// `error` milliseconds. Returns the difference between the result and the true time.
     fn error_of(clock: &mut Clock, passed: i64, error: i64) -> i64 {
         clock.read(START + passed + error, HOUR + passed) - START - passed
     }

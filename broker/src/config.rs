@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// The default bootstrap delay. It lets running brokers register with discovery, which they do
-/// every 8 to 12 seconds, and leaves time for one failed attempt.
+/// The default time that a broker waits before it creates a new cluster, in milliseconds. The delay
+/// lets any brokers that are already running register with the discovery service. They register
+/// every 8 to 12 seconds, and the delay allows for one failed attempt.
 const BOOTSTRAP_DELAY_MS: u64 = 20_000;
 
 /// One broker of a Pubsub cluster.
@@ -236,8 +237,8 @@ pub struct Config {
     pub discovery_url: Option<String>,
     /// The initial voters of a new cluster.
     pub voters: Option<Vec<BrokerId>>,
-    /// How long a sole initial voter waits after the first response from discovery before it
-    /// creates a cluster.
+    /// If this broker is the only initial voter, how long it waits before it creates a cluster, in
+    /// milliseconds. The wait starts with the first response from the discovery service.
     pub bootstrap_delay_ms: u64,
     /// Directory of the volume.
     pub data_dir: PathBuf,
@@ -256,13 +257,13 @@ pub struct Config {
     pub group_expiry_ms: Option<u64>,
     /// The maximum number of replicas that have their own metrics.
     pub metrics_partitions_max: usize,
-    /// Signs requests between brokers.
+    /// The cluster secret, which signs requests between brokers.
     pub secret: Option<PeerSecret>,
     /// The directory of the TLS certificate for clients.
     pub tls_dir: Option<PathBuf>,
     /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
-    /// Failure domain.
+    /// The failure domain of the broker, such as an availability zone.
     pub zone: Option<String>,
     /// The machine that the broker runs on.
     pub node: Option<String>,
@@ -471,7 +472,8 @@ fn bootstrap_delay_ms(given: Option<u64>, peer_host: IpAddr) -> u64 {
     })
 }
 
-/// Returns the given id, or derives it from the pod's name. Ordinals start at zero, and ids at one.
+/// Returns the configured broker id, or derives the id from the name of the StatefulSet pod. The id
+/// is the pod's ordinal plus one, because ordinals start at zero and broker ids start at one.
 fn broker_id(given: Option<u32>, name: Option<&str>) -> anyhow::Result<u32> {
     let ordinal = |name: &str| {
         name.rsplit_once('-')

@@ -157,7 +157,8 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
         .named
         .is_empty()
         .then(|| (app.clone(), stamp.clone()));
-    // The probe port exists for scrapers that have no token.
+    // Requests on the probe port run as the system principal, because that port is meant for
+    // metrics scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
     let probes = routes::all()
         .into_iter()
@@ -186,8 +187,9 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     } else {
         router
     };
-    // This layer must run before the CORS layer. The CORS layer knows only the configured origins,
-    // and would otherwise handle the preflight requests from pages that other brokers serve.
+    // This layer must run before the CORS layer, because it handles the preflight requests from web
+    // pages that other brokers serve. The CORS layer knows only the configured origins, and would
+    // otherwise respond to those requests itself.
     let router = router.layer(from_fn_with_state(
         Arc::new(origins),
         origin::refuse_foreign,
@@ -218,7 +220,8 @@ fn cors(origins: &[String]) -> CorsLayer {
     CorsLayer::new()
         .allow_origin(origin)
         .allow_methods(Any)
-        // For browsers, `*` does not include `Authorization`.
+        // List `Authorization` explicitly, because browsers do not include that header in the
+        // wildcard `*`.
         .allow_headers([HeaderName::from_static("*"), header::AUTHORIZATION])
         .expose_headers(shown.map(HeaderName::from_static))
 }
@@ -237,8 +240,8 @@ struct Stamp {
     service: Option<Service>,
 }
 
-/// Generates request ids from a random number that is chosen at startup and a counter. Fully random
-/// ids would need randomness from the kernel for every request.
+/// Generates request ids. Each id consists of a random number, chosen once at startup, followed by
+/// a counter. This avoids requesting random bytes from the kernel for every request.
 struct RequestIds {
     process: u64,
     next: AtomicU64,
@@ -390,12 +393,13 @@ impl Stamp {
             let status = response.status().as_u16();
             tracing::debug!(request_id = ?id, %method, route, status, "request was not served");
         }
-        // Keep the id out of the HTTP/2 header compression table. It never repeats, and would evict
-        // values that do.
+        // Marking the request id as sensitive keeps it out of the HTTP/2 header compression table.
+        // An id never repeats, so it would only evict useful entries from the table.
         id.set_sensitive(true);
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(REQUEST_ID_HEADER), id);
-        // The broker may have joined its cluster while the request waited.
+        // If the cluster id was unknown when the request arrived, read it again. The broker may
+        // have joined its cluster in the meantime.
         if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
             cluster_id::add(headers, cluster);
         }
@@ -403,8 +407,9 @@ impl Stamp {
         response
     }
 
-    /// Closes the connection if a retry on it would also fail, because this broker is cut off or
-    /// over its connection limit. A load balancer can then choose another broker.
+    /// Closes the connection if this broker is cut off from the cluster or is over its connection
+    /// limit. A retry on the same connection would fail again, whereas a load balancer can send a
+    /// new connection to another broker.
     fn close_if_unusable(
         &self,
         connection: &Connection,
@@ -586,7 +591,8 @@ mod tests {
             let mut sent = request(Method::POST, "/body");
             sent.headers_mut()
                 .insert(header::ORIGIN, HeaderValue::from_static(origin));
-            // The header that marks forwarded requests does not bypass the check either.
+            // Also set the header that marks a request as forwarded by another broker. This header
+            // must not bypass the origin check.
             sent.headers_mut()
                 .insert(FORWARDED_HEADER, HeaderValue::from_static("1"));
             let (answered, headers, body) = answer(sent).await;

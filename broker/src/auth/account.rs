@@ -40,8 +40,8 @@ pub(super) struct Accounts {
 
 impl Accounts {
     pub(super) fn parse(json: Arc<Value>) -> Self {
-        // Data that does not parse can only have been accepted by a controller of an older release.
-        // With such data, no token is valid.
+        // If the data cannot be parsed, use an empty key set, so that no token is valid. Only a
+        // controller of an older release can have accepted such data.
         let supplied = AccountKeys::deserialize(&*json).unwrap_or_default();
         Self {
             keys: KeySet::parse(&supplied.keys),

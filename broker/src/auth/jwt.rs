@@ -66,7 +66,7 @@ impl<'a> Unverified<'a> {
 
 /// Returns the time in a claim, in milliseconds since the Unix epoch.
 pub(super) fn time_ms(claim: &Value) -> Option<i64> {
-    // The cast saturates.
+    // The cast from `f64` to `i64` saturates, so an out-of-range time cannot wrap around.
     claim.as_f64().map(|seconds| (seconds * 1_000.0) as i64)
 }
 

@@ -20,16 +20,17 @@ use tokio::sync::{Notify, watch};
 /// The minimum interval between two fetches of an issuer's keys. It is needed because any client
 /// can trigger a fetch by sending an invented key id.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
-/// The maximum interval between two fetches, which bounds how long a removed key stays valid.
+/// The maximum interval between two fetches of an issuer's keys. It limits how long a key stays
+/// valid after the issuer has removed it.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The maximum interval before a failed fetch is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// How long a request waits for a fetch.
+/// How long a client's request waits for a fetch of the issuer's keys.
 const FETCH_WAIT: Duration = Duration::from_secs(8);
 /// The maximum number of unknown key ids tracked per issuer. The map is cleared when it is full.
 const UNKNOWN_KEYS_MAX: usize = 1_000;
 
-/// An issuer with which the console can log in.
+/// An OIDC issuer through which users can log in to the web console.
 #[derive(Clone, Debug)]
 pub(crate) struct LoginProvider {
     pub(crate) name: String,
@@ -55,7 +56,8 @@ impl fmt::Debug for Issuers {
 }
 
 impl Issuers {
-    /// Reads the JSON list of issuers, and the keys that were saved in the data directory. Blocks.
+    /// Parses the JSON list of issuers, and loads their saved keys from the data directory. This
+    /// function blocks on file IO.
     pub(crate) fn open(json: &str, directory: &Path) -> anyhow::Result<Self> {
         let mut issuers: Vec<Issuer> = Vec::new();
         for config in serde_json::from_str::<Vec<IssuerConfig>>(json)? {
@@ -92,8 +94,9 @@ impl Issuers {
     }
 }
 
-/// An issuer's current endpoints and keys. Fetches are numbered from 1, and the counters hold the
-/// numbers of the last fetch that started, the last that finished and the last that succeeded.
+/// An issuer's current endpoints and keys, and the progress of fetching them. Fetches are numbered
+/// from 1. `started`, `finished` and `succeeded` each hold the number of the latest fetch that
+/// reached that state.
 #[derive(Default)]
 struct Known {
     published: Arc<Published>,
@@ -111,8 +114,8 @@ pub(super) struct Issuer {
     known: watch::Sender<Known>,
     /// Notified to request a fetch.
     wanted: Notify,
-    /// The ids of unknown keys, each with the number of fetches that had started when it was first
-    /// seen.
+    /// The key ids that appeared in tokens but are not among the issuer's known keys. Each id maps
+    /// to the number of the latest key fetch that had started when the id was first seen.
     unknown: Mutex<HashMap<String, u64>>,
 }
 
@@ -177,7 +180,8 @@ impl Issuer {
                     .pending_after(succeeded, token.key_id().unwrap_or_default())
                     .unwrap_or_else(unsigned),
                 Refused::Signature => {
-                    // The issuer may have replaced a key under the same id.
+                    // Request a new fetch of the keys, because the issuer may have replaced a key
+                    // without changing its id.
                     self.wanted.notify_one();
                     unsigned()
                 }
@@ -194,8 +198,8 @@ impl Issuer {
     /// Like [`Issuer::pending_after`], but for the key fingerprint that a session ticket contains.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
-        // The key may have arrived since the caller's check. Passing 0 then makes the denial
-        // retryable.
+        // A fetch may have delivered the key since the caller found it missing. In that case, pass
+        // 0 to `pending_after`, which then returns a retryable denial instead of a final one.
         let succeeded = if known.keys.has(fingerprint) {
             0
         } else {
@@ -205,11 +209,13 @@ impl Issuer {
         self.pending_after(succeeded, fingerprint)
     }
 
-    /// Requests a new fetch because `key` is missing from the result of fetch number `succeeded`.
+    /// Requests a new fetch of the issuer's keys, because `key` is missing from the result of fetch
+    /// number `succeeded`.
     ///
-    /// Returns `None` if that fetch started after the key was first seen, which proves that the
-    /// issuer does not have the key. Otherwise the key may be new, and this returns a retryable
-    /// denial. A final denial would make Kafka clients give up.
+    /// Returns `None` if fetch `succeeded` started after `key` was first seen in a token, which
+    /// proves that the issuer does not have the key. Otherwise the key may be new, and this returns
+    /// a retryable denial. The denial must be retryable because Kafka clients give up after a final
+    /// denial.
     fn pending_after(&self, succeeded: u64, key: &str) -> Option<Denied> {
         let started = self.known.borrow().started;
         let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -226,7 +232,8 @@ impl Issuer {
         let mut known = self.known.subscribe();
         let started = known.borrow().started;
         self.wanted.notify_one();
-        // After a timeout the caller finds the key still missing, and reports that.
+        // A timeout can be ignored here. The caller checks the token again, and reports an error if
+        // the key is still missing.
         let _ = tokio::time::timeout(FETCH_WAIT, known.wait_for(|known| known.finished > started))
             .await;
     }
@@ -289,7 +296,8 @@ impl Issuer {
             };
             logged = failure;
             tokio::time::sleep(PAUSE_MIN).await;
-            // Fetch again on either a request or the timeout.
+            // Wait until a new fetch is requested or the pause is over. Either event starts the
+            // next fetch.
             let _ = tokio::time::timeout(pause - PAUSE_MIN, self.wanted.notified()).await;
         }
     }

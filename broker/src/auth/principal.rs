@@ -6,8 +6,8 @@ use pubsub_core::access::{Action, Identity, Permission, Rights, What, quoted};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum length of a session ticket. Browsers drop a cookie of more than 4,096 bytes, which
-/// may include its attributes.
+/// The maximum length of the signed ticket in a session cookie, in bytes. Browsers drop a cookie of
+/// more than 4,096 bytes, and some count the cookie's attributes toward that size.
 const SESSION_TICKET_BYTES_MAX: usize = 3_900;
 
 impl Principal {
@@ -35,8 +35,8 @@ impl Principal {
         }
     }
 
-    /// Returns the identity to store as part of a setting. For a user, it includes only the groups
-    /// that currently give the user rights.
+    /// Returns the caller's identity in the form that is stored as part of a setting. For an OIDC
+    /// user, the result omits the groups that currently give the user no rights.
     pub(crate) fn to_store(&self) -> Option<Identity> {
         let Self::Somebody {
             access,
@@ -49,7 +49,8 @@ impl Principal {
         Some(access.rights(identity).without_unused_groups(identity))
     }
 
-    /// Returns the rights of a caller whose token is valid, even in `warn` mode.
+    /// Returns the caller's actual rights, or `None` if the caller has no valid token. The result
+    /// is the same in `warn` mode, in which the other checks allow every request.
     fn held(&self) -> Option<Arc<Rights>> {
         let Self::Somebody { access, known, .. } = self else {
             return None;
@@ -57,12 +58,13 @@ impl Principal {
         Some(access.rights(access.valid(known).ok()?))
     }
 
-    /// Returns the first tenant, by name, of which the caller is a member.
+    /// Returns the name of the tenant that the caller is a member of. If there are several, returns
+    /// the name that sorts first.
     pub(crate) fn tenant(&self) -> Option<Arc<str>> {
         self.held()?.tenants().next().cloned()
     }
 
-    /// Returns whether the caller is a member of that tenant.
+    /// Returns whether the caller is a member of `tenant`.
     pub(crate) fn is_member(&self, tenant: &str) -> bool {
         self.held()
             .is_some_and(|rights| rights.tenants().any(|name| **name == *tenant))
@@ -74,7 +76,8 @@ impl Principal {
         matches!(self, Self::System) || self.held().is_some_and(|rights| rights.is_administrator())
     }
 
-    /// Returns whether the token should be verified again after [`Principal::key_fetched`].
+    /// Returns whether the token was signed with a key that this broker has not fetched yet. If so,
+    /// wait for [`Principal::key_fetched`] and then verify the token again.
     pub(crate) fn awaits_key(&self) -> bool {
         matches!(self, Self::Somebody { access, known: Err(Denied::KeyPending(_)), .. } if !access.only_warns())
     }
@@ -241,8 +244,8 @@ impl Principal {
         self.lists(|rights| rights.monitors(What::Group(group)))
     }
 
-    /// Returns whether a group's state is included in exports for this principal. The `monitor`
-    /// permission is not enough for that.
+    /// Returns whether this principal may get a group's state in a backup export. That requires the
+    /// `read` permission on the group, and `monitor` is not enough.
     pub(crate) fn may_see_group(&self, group: &str) -> bool {
         self.holds(Action::Read, What::Group(group))
     }
@@ -252,7 +255,7 @@ impl Principal {
         self.lists(|rights| rights.monitors(What::AllTopics))
     }
 
-    /// Returns whether there is any topic name that the principal may create.
+    /// Returns whether the principal may create a topic under at least one name.
     pub(crate) fn manages_some_topic(&self) -> bool {
         self.lists(Rights::manages_some_topic)
     }
@@ -277,9 +280,9 @@ impl Principal {
         }
     }
 
-    /// Returns a ticket for a session cookie, or `None` without a cluster secret or an
-    /// authenticated caller. The ticket expires no later than the caller's token, so that a stolen
-    /// ticket cannot be renewed forever.
+    /// Returns a signed ticket for a session cookie. Returns `None` if there is no cluster secret
+    /// or the caller is not authenticated. The ticket expires no later than the caller's token, so
+    /// that a stolen ticket cannot be renewed forever.
     ///
     /// # Errors
     /// Fails if the user's groups do not fit into a cookie, even after dropping the groups that no

@@ -35,7 +35,8 @@ pub struct Broker {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// The state found on the volume at startup. It is used while the broker can't join its cluster.
+/// The metadata and log ends that were on the broker's volume at startup. The broker reports these
+/// values while it is unable to join its cluster.
 pub(crate) struct Found {
     pub(crate) image: Option<Arc<Image>>,
     pub(crate) ends: BTreeMap<TopicPartition, Offset>,
@@ -67,8 +68,8 @@ pub(crate) struct Lag {
     pub(crate) complete: bool,
     /// Whether the group is paused in the topic.
     pub(crate) paused: bool,
-    /// For a work queue, the counts of open jobs and of earlier outcomes. `None` if the group reads
-    /// in order.
+    /// For a work queue, the number of open jobs and the counters of earlier job outcomes. `None`
+    /// for an ordinary consumer group, which reads records in order.
     pub(crate) open: Option<OpenRecords>,
     /// The age of the oldest record that workers have not acknowledged, if it is known.
     pub(crate) oldest_seconds: Option<u64>,
@@ -93,17 +94,18 @@ pub(crate) struct Inner {
     /// Links to other replicas for consumers' reads. They are separate so that small requests do
     /// not wait behind records.
     pub(crate) reads: Links,
-    /// Links to all brokers for all other requests.
+    /// Links to all brokers, for requests other than forwarded appends and consumers' reads.
     pub(crate) questions: Links,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stopping: CancellationToken,
     /// The state found on the volume at startup.
     pub(crate) found: Found,
     pub(crate) started: Instant,
-    /// The highest feature level that this broker has requested.
+    /// The highest feature level that this broker has asked the controller to enable for the
+    /// cluster.
     pub(crate) needs_level: AtomicU16,
-    /// The progress of this broker's replicas in catching up after startup. It becomes `None` once
-    /// all of them have been in sync, or have stopped making progress.
+    /// Tracks how this broker's replicas catch up with their leaders after startup. The value
+    /// becomes `None` once all replicas have been in sync, or have stopped making progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
 }
 
@@ -142,7 +144,9 @@ impl Broker {
     /// Returns the status of the control plane.
     pub fn status(&self) -> Status {
         let status = self.inner.control.status.borrow().clone();
-        // A control plane that is blocked on a hung disk keeps reporting its last state.
+        // If the control task is blocked on a hung disk, its published status is outdated and may
+        // still name a controller. Override the status when contact with the controller is known to
+        // be lost.
         if self.has_lost_controller() {
             Status {
                 controller: None,
@@ -195,8 +199,8 @@ impl Broker {
             .await
     }
 
-    /// Like [`Broker::append`], but returns as soon as the records are queued in order after
-    /// earlier appends. The returned future waits for the acknowledgement.
+    /// Like [`Broker::append`], but returns as soon as the records are queued behind all earlier
+    /// appends. The returned future waits for the acknowledgement.
     pub(crate) async fn begin_append(
         &self,
         partition: TopicPartition,
@@ -232,9 +236,10 @@ impl Broker {
             };
             drop(in_flight);
             let result = match result {
-                // If this leader has been replaced without knowing it, it lacks the records or
-                // markers that the new leader accepted, and these errors could be spurious. Confirm
-                // leadership before returning them.
+                // This broker may have been replaced as leader without knowing it. It would then
+                // lack the records and transaction markers that the new leader has accepted, which
+                // could cause these two errors by mistake. Return them only after confirming that
+                // this broker still leads.
                 Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
                     if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {
@@ -324,7 +329,7 @@ impl Broker {
         let level = feature.level();
         let reached = self.image().is_some_and(|image| image.has(feature));
         let inner = &self.inner;
-        // The request is sent only once, because the control task remembers it.
+        // Ask for each feature level only once, because the control task remembers the request.
         if !reached
             && inner.needs_level.load(Ordering::Relaxed) < level
             && inner
@@ -338,9 +343,12 @@ impl Broker {
         reached
     }
 
-    /// Returns whole, plain batches that hold records of `[from, end)`, oldest first. The first
-    /// batch may begin before `from` and the last may end after `end`, so the caller must trim
-    /// them. Stops after about `bytes_max`, but never before the first batch.
+    /// Reads the batches that hold the records in `[from, end)`, oldest first. The batches are
+    /// uncompressed and in Pubsub's own format.
+    ///
+    /// Batches are returned whole, so the first may begin before `from` and the last may end after
+    /// `end`. The caller must skip those extra records. Reading stops after about `bytes_max`
+    /// bytes, but the first batch is returned whatever its size.
     ///
     /// # Errors
     /// Fails if the store can't be read or a batch is corrupt.

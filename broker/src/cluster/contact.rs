@@ -1,5 +1,6 @@
-//! The task that runs [`Contact`]: it asks other brokers and discovery whether this broker is still
-//! a live member.
+//! The task that detects whether this broker is cut off from its cluster. It asks the other brokers
+//! and the discovery service whether they still consider this broker a live member, and passes
+//! their responses to the [`Contact`] state machine.
 
 use crate::cluster::broker::Broker;
 use bytes::Bytes;
@@ -18,7 +19,8 @@ use tokio_util::sync::CancellationToken;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Broker {
-    /// Returns the inputs of [`Contact`]; `None` until this broker has joined a cluster.
+    /// Returns this broker's own view of its connectivity, which is the input of the [`Contact`]
+    /// state machine. Returns `None` until this broker has joined a cluster.
     pub(crate) fn local_contact(&self) -> Option<Local> {
         let image = self.image()?;
         let health = self.inner.health.assessment.borrow();
@@ -31,7 +33,8 @@ impl Broker {
     }
 }
 
-/// Keeps the broker's [`Detached`] state current until cancelled.
+/// Periodically checks whether this broker is cut off from its cluster, and publishes the result as
+/// a [`Detached`] state. Runs until cancelled.
 ///
 /// # Errors
 /// Never fails.
@@ -70,8 +73,8 @@ pub(crate) async fn run(
         } else {
             let sources = contact.tick(&local, &image.brokers.keys().copied().collect());
             for source in sources.into_iter().filter(|source| pending.insert(*source)) {
-                // Pass on this broker's view of the membership only if it is the controller,
-                // because only the controller's view is certain to be current.
+                // Include this broker's view of the membership in the request only if this broker
+                // is the controller. Any other broker's view may be outdated.
                 let own = (local.controller == Some(broker.id())).then(|| local.membership.clone());
                 requests.push(async move {
                     (

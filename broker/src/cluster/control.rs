@@ -1,8 +1,9 @@
 //! The task that owns the control state machine. It performs the machine's messaging, timing and
 //! disk IO, and makes no decisions itself.
 //!
-//! It runs on a dedicated thread together with the peer listener, so that heartbeats never queue
-//! behind client load. Promises are synced before anything that depends on them is sent (E2).
+//! The task runs on a dedicated thread together with the peer listener, so that heartbeats never
+//! queue behind client requests. A promise that this broker makes in a controller election is
+//! synced to disk before any message that depends on the promise is sent (E2).
 
 mod sender;
 
@@ -31,9 +32,10 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Gossip shows a broker as suspect after this long without an update, which is several rounds.
+/// A broker is displayed as `suspect` if its gossip entry has not been updated for this long. The
+/// duration spans several gossip rounds.
 const GOSSIP_SUSPECT: Duration = Duration::from_secs(5);
-/// Gossip shows a broker as dead after this long without an update.
+/// A broker is displayed as `dead` if its gossip entry has not been updated for this long.
 const GOSSIP_DEAD: Duration = Duration::from_secs(15);
 
 /// How long to wait for the initial voters to connect before logging which ones are missing.
@@ -64,7 +66,7 @@ pub(crate) struct ControlHandle {
     pub(crate) cluster: watch::Receiver<Option<ClusterId>>,
     /// The gossip state, for display only. It is updated every second.
     pub(crate) gossip: watch::Receiver<Vec<serde_json::Value>>,
-    /// The number of the newest event that this process has stored.
+    /// The sequence number of the newest cluster event that this process has stored.
     pub(crate) events: watch::Receiver<u64>,
     pub(crate) pauses: broadcast::Sender<PauseRequest>,
     pub(crate) balance: BalanceMode,
@@ -109,8 +111,9 @@ impl ControlHandle {
             all.push((command, reply));
             outcomes.push(outcome);
         }
-        // If the task has exited, the reply channels are dropped. The outcome is then unknown, as
-        // after a lost response, unless the commands never reached the task's inbox.
+        // If the control task has exited, the reply channels are dropped without a response. If the
+        // commands had reached the task's inbox by then, their outcome is unknown. Otherwise they
+        // were definitely not applied.
         let sent = self.inbox.send(ToControl::ProposeAll(all)).await.is_ok();
         let lost = move |_| {
             Err(if sent {
@@ -138,26 +141,28 @@ pub(crate) struct ControlTask {
     events: watch::Sender<u64>,
     pauses: broadcast::Sender<PauseRequest>,
     writes: WriteCounts,
-    /// The events of the current step.
+    /// The cluster events that the current step of the state machine has produced so far.
     events_now: Vec<Event>,
     news: News,
     gossip_due: Instant,
-    /// The initial voters that bootstrap was last known to be waiting for.
+    /// The initial voters that a new cluster was still waiting for at the last check.
     missing_founders: Vec<BrokerId>,
     bootstrap_obstacle: Option<BootstrapObstacle>,
     heard: BTreeMap<BrokerId, (u64, Instant)>,
     replies: BTreeMap<Ticket, oneshot::Sender<Result<Outcome, Refusal>>>,
     stopping: Option<oneshot::Sender<()>>,
     next_ticket: u64,
-    /// Two outboxes per broker: one for small messages and one (`true`) for images, so that
-    /// heartbeats do not wait behind images.
+    /// The queues of outgoing messages, two per broker. The `bool` in the key is true for the queue
+    /// of messages that carry an image, and false for the queue of small messages. The queues are
+    /// separate so that heartbeats do not wait behind images.
     outboxes: BTreeMap<(BrokerId, bool), mpsc::Sender<Message>>,
 }
 
 /// The arguments of [`task`].
 pub(crate) struct ControlParts {
     pub(crate) machine: Control,
-    /// Shared only with the thread that does the current write.
+    /// The store for election state and metadata. The mutex only shares the store with the blocking
+    /// thread that performs the current write.
     pub(crate) meta: Arc<Mutex<MetaStore>>,
     /// The durable state at startup. The state machine has the current state.
     pub(crate) hard: Hard,
@@ -222,8 +227,8 @@ impl ControlTask {
         let mut arrived = Vec::new();
         loop {
             let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
-            // The inbox has priority. After the process was paused, the messages that arrived
-            // meanwhile must be handled before any timer fires.
+            // Handle the inbox before the timer. If the process was suspended for a while, messages
+            // such as heartbeats have queued up, and they must be handled before any timeout fires.
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return Ok(()),
@@ -348,7 +353,8 @@ impl ControlTask {
             }
             Action::Reply { ticket, result } => {
                 if let Some(reply) = self.replies.remove(&ticket) {
-                    // A caller that has gone away needs no response. The change remains in effect.
+                    // Sending fails if the caller has stopped waiting. That is harmless, and a
+                    // committed change remains in effect.
                     let _ = reply.send(result);
                 }
             }
@@ -366,8 +372,8 @@ impl ControlTask {
                 lasts_ms,
             } => {
                 let [wait, lasts] = [wait_ms, lasts_ms].map(Duration::from_millis);
-                // There is no receiver during startup and shutdown. The controller tolerates lost
-                // requests.
+                // Sending fails during startup and shutdown, when no task receives pause requests.
+                // That is harmless, because the controller tolerates lost pause requests.
                 let _ = self.pauses.send(PauseRequest { pause, wait, lasts });
             }
             Action::Stopped => {
@@ -381,7 +387,8 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Stores all the events in one write, because one image may change a thousand topics.
+    /// Stores cluster events on disk. All events go into one write, because a single metadata
+    /// change can produce events for a thousand topics.
     async fn keep_events(&mut self, events: Vec<Event>) -> anyhow::Result<()> {
         if events.is_empty() {
             return Ok(());
@@ -491,8 +498,8 @@ impl ControlTask {
             .outboxes
             .entry((to, message.holds_image()))
             .or_insert_with(|| {
-                // An image is resent until its arrival is confirmed, so a longer queue would only
-                // hold duplicates.
+                // The queue for images holds only one message. The state machine resends an image
+                // until the peer confirms it, so a longer queue would only fill with duplicates.
                 let waiting = if message.holds_image() {
                     1
                 } else {
@@ -516,7 +523,8 @@ impl ControlTask {
                 tokio::spawn(sender.run(messages, self.parts.fatal.clone()));
                 outbox
             });
-        // A full outbox means that the peer hangs. The state machine tolerates loss and resends.
+        // If the outbox is full, the peer is not responding, and the message is dropped. The state
+        // machine tolerates lost messages and resends them.
         let _ = outbox.try_send(message);
     }
 }

@@ -14,10 +14,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 
-/// The maximum number of requests queued for the task of one partition.
+/// The maximum number of requests that are queued for the task that schedules the delayed records
+/// of one internal partition.
 pub(crate) const QUESTIONS_MAX: usize = 64;
 
-/// A request to the task of one partition.
+/// A request to the task that schedules the delayed records of one internal partition.
 pub(crate) enum Question {
     /// Returns the number of pending publishes for a topic.
     Count(TopicId, oneshot::Sender<usize>),
@@ -30,7 +31,8 @@ pub(crate) enum Question {
         limit: usize,
         reply: oneshot::Sender<Summary>,
     },
-    /// Returns the entries of `origins` that are still pending, each with its current offset.
+    /// Looks up delayed publishes by their origin, which is the offset at which a publish was first
+    /// stored. Returns the origin and the current offset of each publish that is still pending.
     Locate {
         topic: TopicId,
         origins: Vec<Offset>,
@@ -45,21 +47,22 @@ pub(crate) enum Question {
     },
 }
 
-/// For each partition, the number of pending publishes and the inbox of its task.
+/// For each internal partition of delayed records that this broker leads: the number of pending
+/// publishes, and the inbox of the task that schedules them.
 type Counts = BTreeMap<Led, (usize, mpsc::Sender<Question>)>;
 
 /// A partition of the internal topic, and the leader epoch in which this broker leads it.
 pub(crate) type Led = (TopicPartition, LeaderEpoch);
 
-/// Returns the name of the internal topic.
+/// Returns the name of the internal topic that stores delayed records.
 pub(crate) fn delay_topic_name() -> &'static TopicName {
     static NAME: LazyLock<TopicName> =
         LazyLock::new(|| TopicName::try_from(DELAY_TOPIC).expect("a valid name"));
     &NAME
 }
 
-/// The number of pending publishes in each partition that this broker leads. Clones share the
-/// state.
+/// The number of pending delayed publishes in each internal partition that this broker leads.
+/// Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delayed(Arc<Mutex<Counts>>);
 
@@ -79,8 +82,9 @@ impl Delayed {
         Some(self.counts().get(&led)?.1.clone())
     }
 
-    /// Returns the number of pending publishes for a topic, or `None` unless this broker leads the
-    /// partition in that epoch.
+    /// Returns the number of delayed publishes for `topic` that are pending in the internal
+    /// partition `led`. Returns `None` unless this broker leads that partition in the given leader
+    /// epoch.
     pub(crate) async fn waiting_for(&self, led: Led, topic: TopicId) -> Option<usize> {
         let (reply, count) = oneshot::channel();
         self.task(led)?
@@ -138,7 +142,8 @@ impl Delayed {
     }
 }
 
-/// Publishes the pending count of one partition. Dropping it removes the partition's entry.
+/// The handle through which a scheduler task reports the number of pending delayed publishes in its
+/// partition. Dropping the handle removes the partition's entry.
 pub(crate) struct Shown {
     led: Led,
     all: Delayed,

@@ -34,8 +34,9 @@ impl DiscoveryHandle {
         }
     }
 
-    /// Merges a broker map. A map from an unknown discovery instance makes this broker register
-    /// again immediately, because that instance may have started with no state.
+    /// Merges the broker addresses from the discovery service into the known endpoints. If they
+    /// come from a discovery process that this broker has not seen before, the broker registers
+    /// again immediately, because that process may have started with no state.
     pub(crate) async fn learn(&self, map: DiscoveryMap) {
         self.endpoints.learn_discovery(&map.brokers);
         let known = self.endpoints.discovered();
@@ -102,8 +103,8 @@ pub(crate) async fn register(
         failures = if map.is_some() { 0 } else { failures + 1 };
         if let Some(map) = map {
             handle.learn(map).await;
-            // Discard the request to register that `learn` may just have made. The response came
-            // from an instance that already knows this broker.
+            // `learn` requests a new registration when it sees a new discovery process. Discard
+            // that request, because this broker has just registered with that process.
             futures::FutureExt::now_or_never(handle.register.notified());
         } else {
             // The send result can be ignored, because the control task exits only when the process

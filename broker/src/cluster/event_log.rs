@@ -1,7 +1,8 @@
-//! Log messages about changes in the cluster. One image may change a thousand partitions, so the
-//! events are summarized. Each event that concerns a broker gets one line, which includes its
-//! effects on partitions. The remaining changes get a summary. Individual events are logged at
-//! DEBUG.
+//! Log messages about changes in the cluster.
+//!
+//! One metadata change may affect a thousand partitions, so the events are summarized. Each event
+//! about a broker gets one line, which also describes the event's effects on partitions. All
+//! remaining changes are summarized together. The individual events are logged at level DEBUG.
 
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Event, IsrCause, Risks};
@@ -29,11 +30,12 @@ impl Line {
 /// The state that the event log keeps from one cluster change to the next.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Brokers that have returned and have not caught up yet.
+    /// The brokers that are active again after being down, and whose replicas have not caught up
+    /// yet.
     returning: BTreeSet<BrokerId>,
     /// Seconds without a controller.
     headless: u32,
-    /// The most recently logged warnings about voters that share a node.
+    /// The most recently logged warnings about voters that run on the same machine.
     shared_nodes: Vec<String>,
 }
 
@@ -63,8 +65,8 @@ impl News {
         })
     }
 
-    /// Returns warnings about voters that share a node. A warning is not repeated while the
-    /// placement stays the same.
+    /// Returns warnings about voters that run on the same machine. A warning is not repeated while
+    /// the placement stays the same.
     pub(crate) fn placement(&mut self, risks: &Risks) -> Vec<Line> {
         let before = std::mem::replace(&mut self.shared_nodes, risks.node_warnings().collect());
         self.shared_nodes

@@ -32,7 +32,7 @@ pub(crate) struct Gate(Arc<Mutex<State>>);
 struct State {
     in_flight: HashMap<TopicPartition, usize>,
     paused: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// All partitions are paused until this time.
+    /// If set, publishes to all partitions are rejected until this time.
     closed_until: Option<Instant>,
 }
 
@@ -40,7 +40,9 @@ struct State {
 pub(crate) struct InFlight(Gate, TopicPartition);
 
 impl Gate {
-    /// Admits a publish, unless the partition is paused in this leader epoch or a later one.
+    /// Counts a publish as in flight and returns its guard. Returns `None` if the partition is
+    /// paused for a leadership handover in `leader_epoch` or a later epoch, or if all partitions
+    /// are paused.
     pub(crate) fn enter(
         &self,
         partition: TopicPartition,
@@ -59,8 +61,8 @@ impl Gate {
         Some(InFlight(self.clone(), partition))
     }
 
-    /// Admits a write that must not be rejected, after waiting until the partition is no longer
-    /// paused.
+    /// Waits until the partition is no longer paused, and then counts a write as in flight. Use
+    /// this for writes that must not be rejected.
     pub(super) async fn await_entry(
         &self,
         partition: TopicPartition,

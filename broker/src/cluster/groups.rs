@@ -28,8 +28,8 @@ type Answer = Result<GroupReply, GroupError>;
 
 /// How long a request keeps trying to reach its coordinator before it fails with a retryable error.
 const FIND_COORDINATOR: Duration = Duration::from_secs(4);
-/// A request stops trying this long before its caller's deadline, so that the error still reaches
-/// the caller.
+/// Attempts to reach a coordinator stop this long before the caller's deadline. The margin ensures
+/// that the caller receives the error before its own timeout expires.
 const LAST_WORD: Duration = Duration::from_millis(150);
 /// The timeout of one attempt to send a request to a coordinator. It must allow for a commit, which
 /// waits for the slowest in-sync replica.
@@ -41,8 +41,9 @@ enum ToGroups {
     Places(oneshot::Sender<BTreeMap<u32, Places>>),
     /// The replay of a partition in this leader epoch has finished. `None` means that it failed.
     Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
-    /// An action that was started in this leader epoch has finished. The `InFlight` guard makes a
-    /// handover wait until the action's outcome has been handled.
+    /// An asynchronous action of a coordinator has finished. The leader epoch is the one in which
+    /// the action was started. The `InFlight` guard makes a leadership handover wait until the
+    /// action's outcome has been handled.
     Finished(u32, LeaderEpoch, Box<Input>, Option<super::gate::InFlight>),
 }
 
@@ -56,9 +57,10 @@ pub(crate) struct GroupsHandle {
 }
 
 impl GroupsHandle {
-    /// Sends a request to its coordinator, on this or another broker. Stops retrying shortly before
-    /// `until`, so that a caller with that deadline can distinguish a coordinator that was not
-    /// found from one that did not respond.
+    /// Sends a request to the group's coordinator, on this or another broker. Retries stop shortly
+    /// before the deadline `until`. The caller can therefore distinguish two failures: an error
+    /// before the deadline if no coordinator was found, and a timeout if the coordinator did not
+    /// respond.
     pub(crate) async fn ask<R>(
         &self,
         request: Request<R>,
@@ -79,7 +81,8 @@ impl GroupsHandle {
         request.decoder.decode(self.here(request.envelope).await)
     }
 
-    /// Like [`Self::ask_locally`], for a request from another broker, which decodes the reply.
+    /// Like [`Self::ask_locally`], but returns the reply without decoding it. This serves requests
+    /// from other brokers, which decode the reply themselves.
     pub(crate) async fn here(&self, request: GroupRequest) -> Answer {
         if is_list(&request) {
             return self.list_here(&request).await;
@@ -92,7 +95,8 @@ impl GroupsHandle {
     /// internal topic.
     pub(crate) async fn places(&self) -> BTreeMap<u32, Places> {
         let (reply, places) = oneshot::channel();
-        // If the task has exited, it coordinates no groups.
+        // If the coordinator task has exited, sending fails and the result is empty. That is
+        // correct, because this broker then coordinates no groups.
         let _ = self.inbox.send(ToGroups::Places(reply)).await;
         places.await.unwrap_or_default()
     }
@@ -131,8 +135,9 @@ impl GroupsHandle {
             .map(|partition| partition.leader)
             .collect();
         let list = async |leader| match leader {
-            // Omitting the groups of a leaderless partition would wrongly imply that they no longer
-            // exist.
+            // A partition of the internal topic has no leader, so its groups cannot be listed. Fail
+            // the whole request, because a list without those groups would wrongly imply that they
+            // no longer exist.
             None => Err(GroupError::Unavailable),
             Some(leader) if leader == self.me => self.list_here(request).await,
             Some(leader) => self.remote(leader, request).await,
@@ -147,8 +152,9 @@ impl GroupsHandle {
             .send(ToGroups::Request(partition, request, reply))
             .await
             .map_err(|_| GroupError::Unavailable)?;
-        // The task always replies if it rejects a request. A dropped channel means that it exited
-        // with the request in flight.
+        // The coordinator task always sends a reply when it rejects a request. A channel that was
+        // dropped without a reply therefore means that the task exited while handling the request,
+        // and a write may have been applied.
         answer.await.unwrap_or(Err(lost))
     }
 
@@ -171,8 +177,8 @@ impl GroupsHandle {
             };
             match answer {
                 Err(GroupError::Unavailable) if Instant::now() < deadline => {
-                    // Mark the request as a retry, because a later commit of the same reader may
-                    // overtake it during the pause.
+                    // Mark the request as a retry. While this request waits to be resent, a newer
+                    // offset commit from the same consumer may reach the coordinator first.
                     request.sent_again();
                     let pause = tokio::time::sleep(Duration::from_millis(50));
                     tokio::select! { _ = images.changed() => {} () = pause => {} }
@@ -210,8 +216,8 @@ async fn listed(
     lists: impl Iterator<Item = impl Future<Output = Answer>>,
 ) -> Answer {
     let lists = match request {
-        // Wait for all coordinators, so that an error from one does not cancel the purge notices to
-        // the others.
+        // Wait for every coordinator instead of stopping at the first error. Stopping early would
+        // cancel the purge notifications that are still being sent to the remaining coordinators.
         GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
         _ => try_join_all(lists).await,
     };
@@ -250,8 +256,8 @@ fn unanswered(request: &GroupRequest) -> GroupError {
     }
 }
 
-/// Replies that the request was not applied, because this broker is not the coordinator, or not
-/// yet.
+/// Replies that the request was not applied, because this broker is not the group's coordinator or
+/// is not yet ready to act as the coordinator.
 fn refuse(reply: oneshot::Sender<Answer>) {
     // The caller may have gone away.
     let _ = reply.send(Err(GroupError::Unavailable));

@@ -1,7 +1,8 @@
-//! Pauses partitions before their leadership moves, so that no publish is in flight when it does.
+//! Pauses partitions before their leadership moves, so that no publish is in flight at the time of
+//! the move.
 //!
-//! A paused partition rejects publishes as if it had already moved. That rejection is definite, so
-//! the publish is retried.
+//! A paused partition rejects publishes with the same error as after the move. That error
+//! guarantees that nothing was written, so the publish is safe to retry.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::ToControl;
@@ -16,8 +17,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The interval between checks of whether the paused partitions are idle. They are polled so that
-/// publishes do not have to send notifications.
+/// The interval between checks of whether the paused partitions have finished their publishes in
+/// flight. Polling is used so that each publish does not have to send a notification when it
+/// completes.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// Serves the controller's pause requests until cancelled.
@@ -60,8 +62,8 @@ async fn serve(
 /// Pauses every partition that this broker leads. Returns whether all of them became idle within
 /// `wait`.
 pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) -> bool {
-    // Close the gate for all partitions, because this broker may be about to start leading
-    // partitions of a topic that was just created.
+    // Pause all partitions, not only those that this broker leads now. The broker may be about to
+    // become the leader of partitions in a topic that was just created.
     broker.inner.replicas.gate.close(lasts);
     let led = broker
         .views()
@@ -73,7 +75,9 @@ pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) 
     await_idle(broker, &terms, wait).await.len() == terms.len()
 }
 
-/// Returns the paused partitions whose accepted records were all committed within `wait`.
+/// Waits up to `wait` for the paused partitions in `terms` to become idle, and returns the
+/// partitions that did. A partition is idle once it has no publishes in flight and all its accepted
+/// records are committed.
 async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term> {
     let gate = &broker.inner.replicas.gate;
     let deadline = Instant::now() + wait;
@@ -85,9 +89,10 @@ async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term
                 return false;
             };
             let view = view.borrow();
-            // Also wait for the high watermark, because records with `acks=leader` or `acks=none`
-            // are acknowledged before the next leader has them. The log end is read only once,
-            // because some of the broker's own appends continue during the pause.
+            // Also wait until the high watermark reaches the log end. Records with `acks=leader` or
+            // `acks=none` are acknowledged before the next leader has them, so they could otherwise
+            // be lost. The log end is sampled only once, because some of the broker's internal
+            // appends continue during the pause and keep advancing it.
             view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
         });
         idle.extend(done.map(|(term, _)| term));

@@ -1,7 +1,8 @@
-//! The task that owns the health monitor, and carries notices between brokers.
+//! The task that owns the health monitor. It also sends and receives notices, which are messages
+//! between brokers such as health reports and log comparisons.
 //!
-//! It has its own thread and never waits for the disk or for another task, so that a broker can
-//! still report that its disk writes hang.
+//! The task has its own thread, and never waits for the disk or for another task. A broker can
+//! therefore still report that its disk writes are hanging.
 
 mod outboxes;
 mod probe;
@@ -29,7 +30,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long a peer may take to accept notices.
+/// The timeout of one request that sends health reports and other notices to a peer.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the health task.
@@ -42,8 +43,8 @@ pub(crate) struct HealthHandle {
 impl HealthHandle {
     /// Passes another broker's notice to the task.
     pub(crate) fn receive(&self, from: BrokerId, notice: Notice) {
-        // Dropping a notice is harmless, because notices are resent for as long as they are
-        // relevant.
+        // If the inbox is full, the notice is dropped. That is harmless, because the sender repeats
+        // a notice for as long as it is relevant.
         let _ = self.inbox.try_send((from, notice));
     }
 }
@@ -57,7 +58,8 @@ pub(crate) struct HealthParts {
     pub(crate) store: Store,
     pub(crate) data_dir: PathBuf,
     pub(crate) endpoints: Endpoints,
-    /// Not shared with other tasks: connections belong to the runtime that opened them.
+    /// The HTTP client for requests to other brokers. The health task needs its own client, because
+    /// it has its own runtime, and a connection belongs to the runtime that opened it.
     pub(crate) peers: PeerClient,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
@@ -71,7 +73,8 @@ pub(crate) struct HealthTask {
     outgoing: broadcast::Receiver<(BrokerId, Notice)>,
     outboxes: Outboxes,
     assessment: watch::Sender<Assessment>,
-    /// Whether the other state machines have received the current assessment.
+    /// Whether the current health assessment has been delivered to the control and replica state
+    /// machines.
     is_delivered: bool,
 }
 
@@ -218,8 +221,9 @@ impl HealthTask {
         }
     }
 
-    /// Routes a notice to the state machine that handles it. If that machine's inbox is full, the
-    /// notice is dropped, as it could be by the network.
+    /// Routes a notice from another broker to the state machine that handles it. If that machine's
+    /// inbox is full, the notice is dropped. The sender must tolerate this anyway, because the
+    /// network can also lose a notice.
     fn dispatch(&mut self, from: BrokerId, notice: Notice) {
         match notice {
             Notice::Report(report) => self.parts.machine.receive(from, report),

@@ -1,6 +1,6 @@
 //! The safety check before a shutdown. The program that stops a broker first asks that broker
-//! whether the cluster can do without it. Brokers notify each other of pending stops, so that no
-//! broker waits for another that is also stopping.
+//! whether the cluster can safely continue without it. Brokers notify each other of their pending
+//! stops, so that a broker does not wait for a peer that is also stopping.
 
 use crate::cluster::control::ControlHandle;
 use crate::peer::endpoints::Endpoints;
@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The timeout for another broker's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// The minimum time between the first stop request and the permission to stop. It gives two brokers
-/// that are stopped at the same time enough time to notify each other.
+/// The minimum time between the first request to stop this broker and the permission to stop. If
+/// two brokers are asked to stop at the same time, this delay lets them notify each other first.
 const HEARD_AFTER: Duration = Duration::from_secs(2);
 /// How long a broker's intent to stop stays valid unless it is repeated.
 const LASTS: Duration = Duration::from_secs(30);
@@ -98,8 +98,9 @@ impl Leave {
     /// Records that this process is about to be stopped, and returns whether it may be stopped now.
     pub(crate) async fn ask(&self, request: LeaveRequest) -> Advice {
         let (waited, going, now) = self.begin(request.now);
-        // The control task publishes the image before the status, so read them in the opposite
-        // order. A vote that was just restored then appears in at least one of them.
+        // Read the status before the image, because the control task publishes the image before the
+        // status. If a broker's right to vote has just been restored, this order ensures that at
+        // least one of the two values shows the change.
         let risks = self.status.borrow().risks.clone();
         let image = self.images.borrow().clone();
         let advice = match image {
@@ -146,7 +147,8 @@ impl Leave {
         (own.since.elapsed(), own.going, own.now)
     }
 
-    /// Stores the decision for responses to other brokers, and logs it if it has changed.
+    /// Stores the decision whether this broker may stop, so that it can be reported to other
+    /// brokers. Logs the decision if it has changed.
     fn remember(&self, advice: &Advice) {
         let mut state = self.state();
         let Some(own) = state.own.as_mut() else {
@@ -163,7 +165,8 @@ impl Leave {
         }
     }
 
-    /// Records that another broker is about to be stopped, and returns this broker's own intent.
+    /// Records that the broker `from` is about to be stopped, and returns whether this broker is
+    /// also stopping or waiting to stop.
     pub(crate) fn heard(&self, from: BrokerId) -> Intent {
         let mut state = self.state();
         state.heard.insert(from, Instant::now());

@@ -25,9 +25,9 @@ impl Broker {
             });
         }
 
-        // A broker becomes unready only if the others serve without it, not merely because it has
-        // lost contact. Otherwise, in a cluster without a controller, all brokers would leave the
-        // load balancer.
+        // Report this broker as not ready only if the other brokers are known to be serving clients
+        // without it. Losing contact is not enough. Otherwise, when a cluster has no controller,
+        // every broker would become unready and be removed from the load balancer.
         if self
             .ends()
             .detached()
@@ -54,8 +54,10 @@ impl Broker {
     }
 
     /// Checks that this broker's replicas have been in sync at least once since startup. A rolling
-    /// update must not stop the next broker before then. A broker that falls behind later stays
-    /// ready. Replicas that cannot catch up because the disk is full are ignored. Otherwise a
+    /// update must not stop the next broker before then. Once the check has passed, the broker
+    /// stays ready even if it falls behind later.
+    ///
+    /// The check ignores replicas that cannot catch up because the disk is full. Otherwise a
     /// cluster with full disks could not be restarted.
     fn caught_up(&self) -> Result<(), String> {
         let mut state = self

@@ -53,7 +53,8 @@ pub(crate) struct OnlyIf {
 
 /// A message from another task to the replica task.
 enum ToReplicas {
-    /// A publisher's records. The permit accounts for their bytes until the response is sent.
+    /// Appends a publisher's records. `permit` reserves their size in the broker's limit on bytes
+    /// in flight, until the response is sent.
     Append {
         partition: TopicPartition,
         batch: Batch,
@@ -62,7 +63,7 @@ enum ToReplicas {
         permit: OwnedSemaphorePermit,
         reply: oneshot::Sender<AppendResult>,
     },
-    /// Batches of a backup.
+    /// Appends batches that are being restored from a backup.
     Restore(restore::Restore),
     /// Looks up the earlier use of an idempotency key.
     FindKey(keys::FindKey),
@@ -93,7 +94,8 @@ pub(crate) struct ReplicasHandle {
     inbox: mpsc::Sender<ToReplicas>,
     bytes: Arc<Semaphore>,
     views: Views,
-    /// Callers enter this gate if a handover must wait for their appends.
+    /// Counts the appends in flight, and blocks new appends while a partition is paused. A caller
+    /// registers its append here if a leadership handover must wait for that append.
     pub(super) gate: Gate,
     pub(super) signals: Signals,
 }
@@ -120,13 +122,14 @@ impl ReplicasHandle {
         let (permit, slot) = match (free_permit, free_slot) {
             (Ok(permit), Ok(slot)) => (permit, slot),
             partial => {
-                // Release whichever was available, because the wait acquires both again.
+                // At most one of the byte permit and the inbox slot was acquired. Release it,
+                // because `await_capacity` acquires both.
                 drop(partial);
                 Box::pin(self.await_capacity(bytes, deadline)).await?
             }
         };
 
-        // From here on, a publisher that disconnects changes nothing.
+        // Once the message is in the inbox, the append proceeds even if the publisher disconnects.
         let (reply, outcome) = oneshot::channel();
         slot.send(ToReplicas::Append {
             partition,
@@ -140,14 +143,16 @@ impl ReplicasHandle {
         Ok(async move {
             match tokio::time::timeout_at(deadline, outcome).await {
                 Ok(Ok(outcome)) => outcome,
-                // The task dropped the reply, perhaps after it had appended the records.
+                // The replica task dropped the reply channel without responding. It may already
+                // have appended the records, so the outcome is unknown.
                 Ok(Err(_)) => Err(AppendError::Unknown),
                 Err(_) => Err(AppendError::TimedOut),
             }
         })
     }
 
-    /// Waits for space in the in-flight budget, and then in the inbox.
+    /// Waits until `bytes` fit within the broker's limit on bytes in flight, and then waits for a
+    /// free slot in the replica task's inbox.
     async fn await_capacity(
         &self,
         bytes: u32,
@@ -185,9 +190,9 @@ impl ReplicasHandle {
         acknowledgement.await
     }
 
-    /// Returns whether this broker is confirmed to lead a partition in `leader_epoch`, meaning that
-    /// no other broker had replaced it as leader at the time of the call. Returns `false` if it
-    /// does not lead, or if that can't be confirmed in time.
+    /// Confirms that this broker leads a partition in `leader_epoch`. `true` means that no other
+    /// broker had replaced this broker as leader at the time of the call. `false` means that this
+    /// broker is not the leader, or that its leadership could not be confirmed in time.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -302,7 +307,7 @@ pub(crate) struct ReplicasParts {
 /// A publisher that waits for the outcome of its append.
 struct Publisher {
     reply: oneshot::Sender<AppendResult>,
-    /// The share of the in-flight budget that its records use.
+    /// Reserves the size of the publisher's records in the broker's limit on bytes in flight.
     permit: OwnedSemaphorePermit,
 }
 
@@ -321,14 +326,16 @@ pub(crate) struct ReplicasTask {
     publishers: HashMap<Ticket, Publisher>,
     /// The newest write that was passed to the store.
     issued: Option<WriteId>,
-    /// The byte permits of appends that were acknowledged before their write completed.
+    /// The permits of appends that were acknowledged before they were written to disk. Each permit
+    /// keeps the append's bytes counted as in flight until the paired write completes.
     unwritten: VecDeque<(WriteId, OwnedSemaphorePermit)>,
     requests: HashMap<RequestId, oneshot::Sender<ReplicateReply>>,
     confirms: HashMap<Ticket, oneshot::Sender<bool>>,
     links: BTreeMap<BrokerId, mpsc::Sender<ReplicateRequest>>,
     next_ticket: u64,
     sweep_at: Instant,
-    /// The highest ticket that had been issued at the last sweep.
+    /// The highest request ticket that had been issued when `sweep` last ran. A higher ticket
+    /// belongs to a request that arrived after that.
     swept: Ticket,
 }
 
@@ -336,8 +343,9 @@ pub(crate) struct ReplicasTask {
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
 
-    // Queue the storage state before any replicated records can arrive. If the disk is full at
-    // startup, those records would otherwise use up its reserved space.
+    // Tell the state machine whether the disk is full before any replicated records can arrive.
+    // Otherwise, if the disk is full at startup, the state machine would accept those records, and
+    // they would use up the reserved disk space.
     let storage = Input::Storage {
         healthy: !parts.store.storage_full(),
     };
@@ -410,7 +418,8 @@ impl ReplicasTask {
             if Instant::now() >= self.sweep_at {
                 self.sweep();
             }
-            // This is checked outside the `select!`, so that a full inbox cannot starve the timers.
+            // The tick deadline is checked outside the `select!`, so that a constantly full inbox
+            // cannot prevent the timers from running.
             if Instant::now() >= tick_at {
                 self.step(Input::Tick).await?;
             }
@@ -426,10 +435,12 @@ impl ReplicasTask {
         Ticket(self.next_ticket)
     }
 
-    /// Releases the byte permits of appends whose publishers have stopped waiting, so that a
-    /// partition that can't commit does not use up the budget that all partitions share. Appends
-    /// that arrived since the last sweep keep their permits, which bounds the data that waits for
-    /// the store.
+    /// Removes the appends whose publishers have stopped waiting, which releases their share of the
+    /// limit on bytes in flight. All partitions share that limit, so a partition that cannot commit
+    /// must not be able to exhaust it.
+    ///
+    /// Appends that arrived since the previous sweep are kept in any case, so that the limit still
+    /// bounds the data that is waiting to be written.
     fn sweep(&mut self) {
         let swept = self.swept;
         self.publishers
@@ -533,8 +544,8 @@ impl ReplicasTask {
             }
         }
 
-        // The state machine only gathers appends until this flush, so that it can merge all those
-        // of a partition into one batch.
+        // The state machine collects appends without writing them until it receives `Flush`. It can
+        // then merge all collected appends of a partition into one batch.
         if appended {
             let now_ms = crate::clock::trusted_ms();
             self.step(Input::Flush { now_ms }).await?;
@@ -567,7 +578,8 @@ impl ReplicasTask {
             } => self.load(to, partition, from, bytes_max),
             Action::Answer { id, reply } => {
                 if let Some(waiting) = self.requests.remove(&id) {
-                    // If the leader has gone away, it will retry.
+                    // Sending fails if the leader has stopped waiting for the reply. That is
+                    // harmless, because the leader retries the replication request.
                     let _ = waiting.send(reply);
                 }
             }
@@ -637,7 +649,8 @@ impl ReplicasTask {
         }
     }
 
-    /// Passes a replication request to the follower's pusher, which the first request starts.
+    /// Passes a replication request to the task that sends requests to the follower `to`. The first
+    /// request for a follower starts that task.
     fn push(&mut self, to: BrokerId, request: ReplicateRequest) {
         let link = self.links.entry(to).or_insert_with(|| {
             let (link, requests) = mpsc::channel(1);

@@ -4,9 +4,11 @@ use crate::store::{Form, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use std::ops::Range;
 
-/// Finds the first record with a timestamp of at least `ms`. A binary search works because leaders'
-/// clocks make timestamps increase with offsets. The result may be the offset of a marker or an
-/// aborted record, from which readers continue to the next visible record.
+/// Returns the offset of the first record with a timestamp of at least `ms`. A binary search works
+/// because the timestamps come from the leaders' clocks, and therefore increase with the offsets.
+///
+/// The result may be the offset of a transaction marker or an aborted record. A reader that starts
+/// there continues with the next visible record.
 ///
 /// # Errors
 /// Fails if a batch can't be read.

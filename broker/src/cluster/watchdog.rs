@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts one writer's writes. Clones share the counts.
+/// Counts how many disk writes one writer has started and finished. Clones share the counts.
 #[derive(Clone, Default)]
 pub(crate) struct WriteCounts {
     started: Arc<AtomicU64>,
@@ -20,8 +20,9 @@ impl WriteCounts {
     }
 }
 
-/// Watches one writer. It counts checks instead of time, so that a pause of the whole process does
-/// not look like a hung disk.
+/// Detects when one writer's disk writes hang. The watchdog measures a stall by the number of
+/// checks instead of by elapsed time, so that a pause of the whole process is not mistaken for a
+/// hung disk.
 pub(crate) struct Watchdog {
     counts: WriteCounts,
     /// The number of the write that was unfinished at the last check.
@@ -38,7 +39,9 @@ impl Watchdog {
         }
     }
 
-    /// Returns the number of consecutive earlier checks that saw the same oldest unfinished write.
+    /// Checks the writer's progress. Returns for how many consecutive checks the oldest unfinished
+    /// write has stayed the same, or 0 if the writer is idle or has made progress since the last
+    /// check.
     pub(crate) fn check(&mut self) -> u64 {
         let finished = self.counts.finished.load(Ordering::Relaxed);
         let awaited = (self.counts.started.load(Ordering::Relaxed) > finished).then_some(finished);

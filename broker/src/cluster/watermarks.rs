@@ -1,11 +1,13 @@
 //! Requests the start and end offsets of partitions from their leaders, with one request per leader
 //! regardless of the number of partitions and readers.
 //!
-//! A follower learns that a record is committed slightly later than the publisher does. So when a
-//! reader reaches the end of the local replica, the broker first queries the leader, and then waits
-//! until the local replica has caught up. This is Raft's ReadIndex, without confirming that the
-//! leader still leads. A broker that has been cut off for a few seconds reports no watermarks for
-//! partitions that may have advanced without it.
+//! A follower learns that a record is committed slightly later than the publisher does. When a
+//! reader reaches the end of the local replica, the broker therefore first queries the leader, and
+//! then waits until the local replica has caught up. This is the ReadIndex technique of Raft,
+//! except that the leader does not confirm that it is still the leader.
+//!
+//! A broker that has been cut off from the cluster for a few seconds reports no watermarks for
+//! partitions that may have received records since.
 
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
@@ -26,7 +28,8 @@ use tokio::time::Instant;
 
 /// The maximum number of partitions in one request.
 const ASKED_MAX: usize = 10_000;
-/// The timeout for leaders' responses, except when a reader is waiting to catch up with one leader.
+/// The timeout for a leader's response to a watermark request. A reader that waits for the local
+/// replica to catch up uses the shorter `NEWEST_WITHIN` instead.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a reader waits for the local replica to catch up with the leader.
@@ -77,12 +80,14 @@ impl Watermarks {
         self.last_stable
     }
 
-    /// Returns whether the log has nothing but markers and aborted records.
+    /// Returns whether the log contains nothing that consumers can see, that is, only transaction
+    /// markers and aborted records.
     pub(crate) fn is_all_hidden(&self) -> bool {
         self.visible_end == self.ends.log_start && self.last_stable == self.log_end
     }
 
-    /// Returns the ends with [`ReplicaView::visible_end`] as the high watermark.
+    /// Returns the partition's start and end offsets, with the high watermark replaced by
+    /// [`ReplicaView::visible_end`].
     fn visible(self) -> PartitionEnds {
         PartitionEnds {
             high_watermark: self.visible_end,
@@ -100,9 +105,11 @@ enum Unheard {
     Unable,
 }
 
-/// Coalesces readers' requests to one leader. Only one request is in flight at a time. Readers that
-/// arrive in the meantime share the next request. They cannot use the response to the current one,
-/// because it may not include a publish that they already know to be acknowledged.
+/// Combines the watermark requests of concurrent readers to one leader. Only one request is in
+/// flight at a time, and all readers that arrive in the meantime share the next request.
+///
+/// Such a reader cannot use the response to the request that is already in flight. That response
+/// may not include a publish that was acknowledged just before the reader arrived.
 #[derive(Default)]
 struct Line {
     wanted: Mutex<BTreeSet<TopicPartition>>,
@@ -258,7 +265,8 @@ impl Ends {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn catch_up(&self, partition: TopicPartition) {
-        // Records that are still missing after the timeout are returned by a later read.
+        // A timeout can be ignored. Any records that the local replica still lacks are returned by
+        // a later read.
         let _ = tokio::time::timeout(NEWEST_WITHIN, self.caught_up(partition)).await;
     }
 
@@ -309,7 +317,8 @@ impl Ends {
         const WHOLE: &str = "no holder of this lock panics";
         let line = Arc::clone(self.lines.lock().expect(WHOLE).entry(leader).or_default());
         line.wanted.lock().expect(WHOLE).insert(partition);
-        // Any request sent from now on is recent enough, and includes this partition.
+        // Note the arrival time. Any request to the leader that is sent after this time includes
+        // this partition, and its response is recent enough for this caller.
         let came = Instant::now();
         // The lock is held while a request is in flight, so other callers queue here.
         let mut last = line.last.lock().await;
@@ -318,8 +327,8 @@ impl Ends {
             tokio::task::yield_now().await;
             let asked_at = Instant::now();
             let mut wanted = std::mem::take(&mut *line.wanted.lock().expect(WHOLE));
-            // Insert the partition again, because another caller may have taken it from the set and
-            // then been cancelled.
+            // Insert the partition again. Another caller may have removed it from the shared set in
+            // order to send a request, and then been cancelled before it received the response.
             wanted.insert(partition);
             let answer = self
                 .ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN)

@@ -1,5 +1,6 @@
-//! Rejects a request before its body is read, if the URL shows that the service would deny it.
-//! Each route declares what it requires. One that does not requires an administrator.
+//! Rejects a request before its body is read, if the URL alone shows that the caller lacks
+//! permission. Each route declares the permission that it requires. A route without such a
+//! declaration requires an administrator.
 
 pub(crate) mod session;
 
@@ -47,8 +48,9 @@ fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
         .unwrap_or(path);
     let mut pairs = route.split('/').zip(path.split('/'));
     let (_, part) = pairs.find(|(pattern, _)| names.contains(pattern))?;
-    // In a path, unlike in a query, a plus sign is not a space. Preserve it, so that the name
-    // checked here is the name that the handler acts on.
+    // `decode` is meant for query strings, and turns `+` into a space. In a path, `+` is a literal
+    // plus sign, so escape it first. Otherwise the name that is checked here would differ from the
+    // name that the handler acts on.
     Some(decode(&part.replace('+', "%2B")).into_owned())
 }
 

@@ -39,8 +39,9 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     let ms = query
         .number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX)
         .unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
-    // Shorten the timeout of a forwarded request. The forwarding broker uses the same timeout, and
-    // must receive this broker's response before it expires.
+    // Shorten the timeout of a request that another broker forwarded. The forwarding broker waits
+    // for the same `timeout_ms`, so this broker must respond slightly earlier for the response to
+    // arrive in time.
     let ms = if call.cx.is_forwarded() {
         ms - (ms / 10).min(200)
     } else {
@@ -49,8 +50,8 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     Instant::now() + Duration::from_millis(ms)
 }
 
-/// An admin change request with the parameters that all such requests share. Routes without
-/// parameters of their own use it as an extractor.
+/// A request for an administrative change, with the query parameters that all such requests share.
+/// A route that has no additional parameters uses this type directly as an axum extractor.
 pub(crate) struct Admin {
     app: App,
     whole: Whole,
@@ -157,8 +158,9 @@ pub(crate) async fn alter(
     let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let settings: TopicPatch = admin.whole.json()?;
     let name = changeable(name, "path")?;
-    // Read the topic's old state before the first attempt. If the change is retried, the image that
-    // the last attempt starts from may already contain it.
+    // Read the topic's old state before the first attempt to change it. If the change is retried,
+    // an earlier attempt may already have been applied, so the state seen by the last attempt may
+    // not be the old state.
     let before = admin
         .app
         .topic(&admin.whole.cx, name.as_str())
@@ -178,8 +180,8 @@ pub(crate) async fn alter(
     Ok(answer(at, altered))
 }
 
-/// Builds the response to a change, with a header that identifies the first image that contains the
-/// change.
+/// Builds the response to a change. A response header identifies the first version of the cluster
+/// metadata that contains the change.
 fn answer<T: serde::Serialize>(at: At, body: T) -> Response {
     ([(METADATA_HEADER, at.to_string())], Json(body)).into_response()
 }

@@ -52,7 +52,7 @@ pub(crate) async fn list_delayed(
     Ok(leased(page.lease, "application/json", body))
 }
 
-/// Writes a [`DelayedList`].
+/// Serializes `page` as the JSON of a [`DelayedList`].
 fn write_page(topic: &str, page: &PendingPage) -> Vec<u8> {
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, topic);

@@ -45,8 +45,8 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
         .expect("a document of strings and numbers")
 });
 
-/// Adds `paused` to the schema of a take response. The field can't be added to the Rust type,
-/// because that type is part of a released API.
+/// Adds the field `paused` to the OpenAPI schema of the response to `POST /take`. The field cannot
+/// be added to the Rust type `Taken`, because that would break a released API.
 fn add_paused(document: &mut utoipa::openapi::OpenApi) {
     let taken = document
         .components
@@ -180,7 +180,9 @@ mod tests {
         );
     }
 
-    /// Regenerate the golden file with `UPDATE_GOLDEN=1`. Its diff shows what changes for clients.
+    /// Compares the OpenAPI document with the checked-in file `tests/golden/openapi.json`. To
+    /// regenerate that file, run this test with `UPDATE_GOLDEN=1`. The file's diff then shows how
+    /// the API changes for clients.
     #[test]
     fn the_document_is_the_one_that_was_agreed_on() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/openapi.json");

@@ -12,7 +12,8 @@ use ring::signature::{
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: verifier,
-    // These are only needed to create JSON web keys, which brokers never do.
+    // The key utilities are left unimplemented. They are only needed to create JSON web keys, which
+    // brokers never do.
     key_utils: KeyUtils::new_unimplemented(),
 };
 
@@ -56,7 +57,8 @@ impl Verifier<Vec<u8>> for Ring {
                 RsaPublicKeyComponents { n, e: e.as_slice() }.verify(parameters, message, signature)
             }
             DecodingKeyKind::SecretOrDer(point) => {
-                // HMAC is not supported, because a published key is not secret.
+                // HMAC algorithms are rejected. They need a secret key, but these keys are
+                // published, so anyone could use them to sign a token.
                 let algorithm: &dyn VerificationAlgorithm = match self.0 {
                     Algorithm::ES256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
                     Algorithm::ES384 => &ring_signature::ECDSA_P384_SHA384_FIXED,

@@ -40,7 +40,8 @@ pub(crate) fn unsigned(header: &Value, claims: &Value) -> String {
         .join(".")
 }
 
-/// Returns the time `seconds` from now, in seconds since the Unix epoch as in a claim.
+/// Returns the time that is `seconds` from now. The result is in seconds since the Unix epoch,
+/// which is the format of times in a JSON web token.
 pub(crate) fn in_seconds(seconds: i64) -> i64 {
     crate::clock::wall_ms() / 1_000 + seconds
 }

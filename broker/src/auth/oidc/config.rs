@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The maximum length of a user name, in bytes. OpenID Connect limits a subject to 255.
+/// The maximum length of a user name, in bytes. OpenID Connect limits the `sub` claim to the same
+/// length.
 const USER_BYTES_MAX: usize = 255;
 
 /// One entry of `PUBSUB_OIDC_ISSUERS`. The camel-case aliases are the names that the Helm chart

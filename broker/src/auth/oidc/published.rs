@@ -103,15 +103,16 @@ impl Published {
         Ok(Self { discovery, keys })
     }
 
-    /// Loads the saved endpoints and keys, unless they belong to another issuer that had the same
-    /// name. Blocks.
+    /// Loads the saved endpoints and keys. Returns `None` if the file cannot be read, or if it was
+    /// saved for a different issuer URL under the same configured name. This function blocks on
+    /// file IO.
     pub(super) fn load(config: &IssuerConfig, file: &Path) -> Option<Self> {
         let saved: Self = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)
     }
 
-    /// Replaces the file atomically and durably, so that a key that the issuer has removed cannot
-    /// reappear after a crash. Blocks.
+    /// Saves the endpoints and keys by replacing the file atomically and durably. Otherwise, a
+    /// crash could bring back a key that the issuer has removed. This function blocks on file IO.
     pub(super) fn save(&self, file: &Path) -> std::io::Result<()> {
         let temporary = file.with_extension("new");
         let mut new = std::fs::File::create(&temporary)?;

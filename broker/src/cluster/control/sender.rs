@@ -62,9 +62,9 @@ impl Sender {
 
             let started = Instant::now();
             self.deliver(&body, number, &mut turn).await;
-            // Adapt the timeout to the duration of the last request. A timeout closes the
-            // connection, so on a slow link a fixed timeout would expire again during every new
-            // handshake.
+            // Adapt the timeout to the duration of the last request. After a timeout the connection
+            // is closed, so the next request also needs a new handshake. On a slow network, a fixed
+            // timeout would expire during that handshake every time.
             self.timeout =
                 (started.elapsed() * 2).clamp(base_timeout, base_timeout * TIMEOUT_GROWTH_MAX);
         }
@@ -98,8 +98,8 @@ impl Sender {
         answer
     }
 
-    /// Sends to the address that last responded. After a failure, moves on to the next address if
-    /// several are known.
+    /// Sends `body` to the peer, starting with the peer address that last responded. After a
+    /// failure, `turn` advances to the peer's next known address.
     async fn deliver(&self, body: &Bytes, number: u64, turn: &mut usize) {
         let known = self.endpoints.every(self.header.to);
         for _ in 0..known.len() {
@@ -121,9 +121,9 @@ impl Sender {
             return;
         }
         if !known.is_empty() {
-            // Every address refused the connection, so the peer's process is gone. That is stronger
-            // evidence than a timeout. The report is only a hint, so it may be dropped if the inbox
-            // is full.
+            // Every address refused the connection, which shows more reliably than a timeout that
+            // the peer's process is not running. Report this to the control task. The report is
+            // only a hint, so it may be dropped if the task's inbox is full.
             let _ = self.control.try_send(ToControl::Input(Input::Unreachable {
                 peer: self.header.to,
             }));

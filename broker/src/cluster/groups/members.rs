@@ -122,7 +122,8 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
     }
 }
 
-/// Sends a request to its coordinator, and gives up in time for a Kafka client to retry.
+/// Sends a request to the group's coordinator. The timeout is short enough to leave a Kafka client
+/// time for a retry.
 pub(crate) async fn ask<R>(
     broker: &Broker,
     request: requests::Request<R>,

@@ -1,4 +1,5 @@
-//! Asks the leader of a topic's partition which records are available to workers.
+//! Implements peeks. A peek is the request with which a work queue's coordinator asks a partition's
+//! leader which records are available as jobs.
 
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::ReplicasHandle;
@@ -19,10 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The allowance for network delay, on top of a peek's own wait time.
+/// The extra time that is allowed for network delay. It is added to the time that a peek, which is
+/// a request for a partition's next jobs, may wait for new records.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// A client for peeking at the next records of any partition.
+/// A client that asks the leader of any partition for the next records that a work queue can
+/// deliver.
 #[derive(Clone)]
 pub(super) struct PeekClient {
     pub(super) me: BrokerId,
@@ -75,8 +78,9 @@ pub(crate) async fn found_here(
         let last_stable = seen.last_stable();
         let from = peek.from.max(log_start);
         if from < end {
-            // Thousands of groups may peek at once, so each read needs a permit. If no permit
-            // becomes available in time, the coordinator retries the peek.
+            // Thousands of groups may scan for new jobs at once, so each read must first acquire a
+            // permit from the store. If no permit becomes available in time, return `None`, and the
+            // coordinator retries.
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn())
                 .await
                 .ok()?;
@@ -85,8 +89,9 @@ pub(crate) async fn found_here(
                 .await
                 .ok()?;
 
-            // Read the log start again. Records that retention deleted during the read must not be
-            // mistaken for records that the filter excluded.
+            // Get the current log start, because retention may have deleted records during the
+            // read. With the old log start, the coordinator would mistake those deleted records for
+            // records that the group's filter excluded.
             let current = view.borrow().clone();
             if batches.is_empty() && current.leader_epoch != seen.leader_epoch {
                 // The leader epoch changed during the read, so the log may have been truncated.
@@ -97,7 +102,8 @@ pub(crate) async fn found_here(
                 log_start: current.log_start,
                 ..scan(&batches, from..end, peek, &topic)
             };
-            // After the last visible record, only markers and aborted records are left to skip.
+            // If the scan has passed the last visible record, advance to the last stable offset.
+            // The offsets in between hold only transaction markers and aborted records.
             if !found.more || batches.is_empty() {
                 found.next = last_stable;
                 found.more = false;
@@ -106,8 +112,9 @@ pub(crate) async fn found_here(
         }
 
         if from < last_stable {
-            // Only transaction markers and aborted records remain here, so advance the queue past
-            // them now. Otherwise they would be counted as lost jobs when they are deleted.
+            // The offsets from `from` to the last stable offset hold only transaction markers and
+            // aborted records, so advance the work queue past them now. Otherwise the queue would
+            // count these offsets as lost jobs once they are deleted from the log.
             return Some(Found {
                 log_start,
                 next: last_stable,
@@ -130,7 +137,8 @@ pub(crate) async fn found_here(
     }
 }
 
-/// Sorts the records at `offsets` into the group's jobs and the records that it skips.
+/// Classifies each record in `offsets` as either a job for the group or a record that the group
+/// skips.
 fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicName) -> Found {
     let mut found = Found {
         next: offsets.start,
@@ -183,7 +191,8 @@ fn extend(ranges: &mut Vec<(Offset, Offset)>, offset: Offset) {
     }
 }
 
-/// Parses a record's headers. Skips parsing if the filter tests no header and the record has no
+/// Parses a record's headers if they are needed, and otherwise returns an empty map. They are
+/// needed if the filter tests a header, or if the record may have the dead-letter header
 /// `GROUP_HEADER`.
 fn headers(record: &Record<'_>, filter: &[Condition]) -> Map<String, Value> {
     let needed = filter.iter().any(|condition| condition.header.is_some())

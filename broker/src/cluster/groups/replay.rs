@@ -11,11 +11,13 @@ use pubsub_core::partition::{Acks, ReplicaView, Role};
 use pubsub_core::record::{Batch, ValueKind};
 use std::time::Duration;
 
-/// Replays a partition. Returns `None` if that failed or leadership moved in the meantime.
+/// Rebuilds the state of the groups in a partition by replaying its log. Returns `None` if the
+/// replay failed or leadership moved in the meantime.
 ///
-/// A barrier record is appended first. Once the barrier is committed, all records before it are
-/// committed too. That includes the records from earlier epochs, and any earlier appends by this
-/// broker whose outcome was unknown. None of those can appear after the barrier.
+/// This function first appends a barrier record, and then replays the log up to that record. Once
+/// the barrier is committed, all records before it are committed too. These include the records of
+/// earlier leader epochs, and any earlier appends by this broker whose outcome was unknown. No such
+/// record can appear after the barrier, so the replay misses nothing.
 pub(super) async fn load(
     replicas: ReplicasHandle,
     store: Store,
@@ -54,8 +56,9 @@ pub(super) async fn load(
     Some(groups)
 }
 
-/// Replays the records in `[from, end)`. Delays are stored as durations, so the wall clock
-/// determines how much of each has elapsed.
+/// Replays the records in `[from, end)`. Retry delays are stored in the log as durations. Each
+/// record is therefore replayed with its age according to the wall clock, which determines how much
+/// of a delay has already elapsed.
 fn replay(groups: &mut Groups, batches: &[Batch], from: Offset, end: Offset) -> Option<Offset> {
     for record in batches.iter().flat_map(Batch::records) {
         if record.offset >= from && record.offset < end {

@@ -33,8 +33,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The delay before a failed replay of a partition is retried.
 const LOAD_AGAIN: Duration = Duration::from_millis(100);
-/// How long to wait for the in-sync replicas to confirm that this broker leads. A replica that is
-/// down has left the ISR by then.
+/// How long to wait for the in-sync replicas to confirm that this broker is still the leader. The
+/// wait is long enough for a replica that is down to be removed from the ISR.
 const CONFIRM_WAIT: Duration = Duration::from_secs(4);
 /// The maximum number of requests that wait for one partition to be replayed.
 const WAITING_MAX: usize = INBOX_MAX;
@@ -63,19 +63,20 @@ pub(crate) struct Jobs {
     pub(crate) decided: mpsc::Receiver<Decided>,
 }
 
-/// One coordinated partition. Requests wait while it is loading.
+/// The state of one partition of the internal groups topic that this broker leads. While the
+/// partition's log is being replayed, requests for its groups are queued.
 enum Coordinated {
     Loading {
         leader_epoch: LeaderEpoch,
         waiting: Vec<(GroupRequest, oneshot::Sender<Answer>)>,
-        /// Aborts the replay when this entry is dropped, because the result for an earlier epoch is
-        /// not needed.
+        /// Aborts the replay when this entry is dropped. The entry is dropped when its leader epoch
+        /// ends, and the result of the replay is then no longer needed.
         _load: AbortOnDropHandle<()>,
     },
     Ready {
         leader_epoch: LeaderEpoch,
         groups: Box<Groups>,
-        /// Stops the writing of markers when this entry is dropped.
+        /// Stops the writing of transaction markers for this partition when this entry is dropped.
         life: DropGuard,
     },
 }
@@ -284,7 +285,7 @@ impl GroupsTask {
         }
     }
 
-    /// Drops a partition, so that it is replayed again.
+    /// Discards the group state of a partition, and triggers a new replay of the partition's log.
     fn reload(&mut self, partition: u32) {
         self.drop_partition(partition);
         self.images.mark_changed();
@@ -298,8 +299,9 @@ impl GroupsTask {
             }
             Some(Coordinated::Ready { mut groups, .. }) => {
                 let now = self.now();
-                // The first step fails the operations in flight, and the second those that were
-                // waiting behind them.
+                // Report failure to the state machine twice. The first step fails the operations
+                // that are in flight. The second step fails the operations that were queued behind
+                // them.
                 for _ in 0..2 {
                     let actions = groups.step(
                         now,
@@ -331,8 +333,9 @@ impl GroupsTask {
 
     fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, groups: Option<Box<Groups>>) {
         let now = self.now();
-        // A result from an earlier epoch must not affect the current one, which may already be
-        // serving.
+        // Ignore the result of a replay that was started in an earlier leader epoch. The
+        // coordinator of the current epoch may already be serving requests, and its state must not
+        // be replaced.
         let held = self
             .coordinated
             .get_mut(&partition)
@@ -370,8 +373,9 @@ impl GroupsTask {
                 .get(&partition)
                 .map(Coordinated::leader_epoch),
         );
-        // Reject requests while the partition is paused for a handover. The rejection is definite,
-        // so the caller retries at the next coordinator.
+        // Reject requests while the partition is paused for a leadership handover. The error
+        // guarantees that the request was not applied, so the caller can safely retry at the new
+        // coordinator.
         if term
             .is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none())
         {
@@ -439,9 +443,9 @@ impl GroupsTask {
         Some(TopicPartition { topic, partition })
     }
 
-    /// Returns the partition if it may be paused for a handover, which requires another in-sync
-    /// replica to take it over. Without one, this broker serves the partition's groups until it
-    /// stops.
+    /// Returns the partition if it may be paused for a leadership handover. That requires a second
+    /// in-sync replica that can become the leader. If there is no such replica, this broker keeps
+    /// serving the partition's groups until it shuts down.
     fn pausable(&self, partition: u32) -> Option<TopicPartition> {
         let at = self.topic_partition(partition)?;
         (self.images.borrow().as_ref()?.partition(at)?.isr.len() > 1).then_some(at)
@@ -461,19 +465,22 @@ impl GroupsTask {
         let replicas = self.replicas.clone();
 
         self.spawn(async move {
-            // Enter the gate, so that a handover waits until the responses are sent. Otherwise jobs
-            // could be reserved without any worker receiving them.
+            // Count this append as in flight, so that a leadership handover waits until the
+            // responses have been sent. Otherwise a job reservation could be committed while the
+            // worker never receives the jobs.
             let in_flight =
                 OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch)))
                     .await;
 
-            // Returns the offset of the first batch, if any, or `None` if the outcome is unknown.
+            // This closure appends the batches in order. On success it returns `Some` with the
+            // offset of the first batch, or `Some(None)` if there were no batches. It returns
+            // `None` if the outcome is unknown.
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
-                    // Append only in this leader epoch. The coordinator of a later epoch has
-                    // already replayed the log, and these older records must not be written after
-                    // that.
+                    // Append only if the leader epoch is unchanged. In a later epoch, a new
+                    // coordinator rebuilds its state from the log, and would miss any records from
+                    // this epoch that were appended afterwards.
                     let only_if = OnlyIf {
                         log_end: None,
                         leader_epoch: Some(leader_epoch),
@@ -487,7 +494,8 @@ impl GroupsTask {
                 Some(first)
             };
 
-            // The snapshot includes the effect of the records, so it must come after them.
+            // The snapshot already includes the changes in `records`, so it must be appended after
+            // `records`.
             let snapshot_at = match append(records).await {
                 Some(_) => append(snapshot).await,
                 None => None,
@@ -552,8 +560,10 @@ impl GroupsTask {
         let decided = self.decided.clone();
         let to_self = self.to_self.clone();
 
-        // When this broker stops coordinating, the cancellation drops `done`, which stops the
-        // marker task. The next coordinator finds the decision in the log, and starts over.
+        // If this broker stops coordinating the partition, this future is cancelled and drops
+        // `done`. The background task that writes the transaction markers notices the closed
+        // channel and stops. The next coordinator finds the commit or abort decision in the log,
+        // and writes the markers again.
         tokio::spawn(life.token().clone().run_until_cancelled_owned(async move {
             let (reply, done) = oneshot::channel();
             decided.send(Decided { ending, reply }).await.ok()?;

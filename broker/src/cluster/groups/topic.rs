@@ -21,8 +21,9 @@ pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)>
     image.topic_by_name(&NAME)
 }
 
-/// Returns the broker that coordinates the groups of a partition. The controller creates the topic
-/// soon after the cluster starts.
+/// Returns the broker that coordinates the groups in a partition of the internal groups topic.
+/// Returns `None` if the partition has no leader, or if the topic does not exist yet. The
+/// controller creates the topic soon after the cluster starts.
 pub(crate) fn coordinator(image: &Image, partition: u32) -> Option<BrokerId> {
     groups_topic(image)?
         .1

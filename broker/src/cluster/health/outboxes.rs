@@ -45,12 +45,12 @@ impl Outboxes {
             tokio::spawn(self.sender.clone().run(to, notices));
             queue
         });
-        // A full queue means that the peer hangs. Notices are resent for as long as they are
-        // relevant.
+        // If the queue is full, the peer is not responding, and the notice is dropped. That is
+        // harmless, because a notice is resent for as long as it is relevant.
         let _ = queue.try_send(notice);
     }
 
-    /// Closes the queues of forgotten brokers.
+    /// Closes the queues of brokers that have been removed from the cluster metadata.
     pub(super) fn retain(&mut self, image: &Image) {
         self.queues.retain(|id, _| image.brokers.contains_key(id));
     }

@@ -30,8 +30,9 @@ impl Pusher {
                 .pushes_failed
                 .inc_by(u64::from(reply.is_none()));
 
-            // Report a failure too, because the state machine sends this broker no further request
-            // until it knows the outcome.
+            // Report the outcome to the state machine even if the request failed. The state machine
+            // sends no further request to this follower until it knows the outcome of the previous
+            // request.
             let input = Box::new(Input::Reply {
                 from: self.to,
                 reply,

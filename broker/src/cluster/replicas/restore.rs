@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// A request to restore one or more contiguous batches. A batch is appended only if the log ends at
-/// its offset, so the last batch succeeds only if all the others did. One result therefore covers
-/// them all.
+/// A request to restore one or more contiguous batches from a backup. Each batch is appended only
+/// if its base offset equals the current log end. The last batch can therefore succeed only if all
+/// earlier batches succeeded, so its result is used as the result of the whole request.
 pub(super) struct Restore {
     partition: TopicPartition,
     batches: Vec<Batch>,
@@ -69,7 +69,8 @@ impl ReplicasTask {
             reply,
         } = restore;
 
-        // Only the last batch has a publisher, so the results of the others are dropped.
+        // Register the reply channel only under the ticket of the last batch. The results of the
+        // earlier batches are dropped, because the last batch succeeds only if they did.
         let last = Ticket(self.next_ticket + u64::try_from(batches.len())?);
         self.publishers.insert(last, Publisher { reply, permit });
 

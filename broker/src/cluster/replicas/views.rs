@@ -31,8 +31,9 @@ impl Views {
         };
 
         if let Some(known) = self.read().get(&partition) {
-            // Notify only if there are receivers. Most replicas have none, and a notification takes
-            // eight locks even then. A reader that subscribes later still sees the new value.
+            // Store the new value, but send a notification only if the channel has receivers. Most
+            // replicas have no receivers, and a notification acquires eight locks even in that
+            // case. A reader that subscribes later still sees the new value.
             known.send_if_modified(|shown| {
                 *shown = view;
                 known.receiver_count() > 0

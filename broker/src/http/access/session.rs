@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
 use std::time::Duration;
 
-/// The cookie that holds a ticket.
+/// The name of the cookie that holds the signed session ticket of a browser.
 pub(crate) const COOKIE: &str = "pubsub_session";
 /// The lifetime of a browser session.
 const LIFE: Duration = Duration::from_secs(8 * 3_600);
@@ -75,10 +75,10 @@ pub(crate) fn session_cookie(
 
 /// Returns a `Set-Cookie` header. A `life` of zero removes the cookie.
 ///
-/// The `Path` attribute is usually omitted. The browser then scopes the cookie to the directory of
-/// the URL that it requested (RFC 6265, 5.1.4), which includes any proxy prefix that the broker
-/// does not know. Only a direct request to `/v1/session` needs `Path`, so that the cookie also
-/// covers the routes without `/v1`.
+/// The `Path` attribute is usually omitted. The browser then limits the cookie to the directory of
+/// the URL that it requested (RFC 6265, 5.1.4). That directory includes any path prefix of a proxy,
+/// which the broker does not know. `Path=/` is set only for a request under `/v1` that did not pass
+/// through a proxy, so that the cookie also covers the routes without `/v1`.
 pub(crate) fn set_cookie(
     route: &MatchedPath,
     call: &Call,

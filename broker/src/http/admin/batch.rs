@@ -1,4 +1,4 @@
-//! Creates many topics at once, in as few images as possible.
+//! Creates many topics at once, with as few changes of the cluster metadata as possible.
 
 use super::create::created;
 use super::{Admin, answer};

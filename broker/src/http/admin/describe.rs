@@ -50,8 +50,8 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
         .filter(|(_, entry)| fits(&entry.name))
         .collect();
     shown.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
-    // Describe only the topics on this page, because clients request pages of large topic lists
-    // repeatedly.
+    // Apply the page limit before building the descriptions. Clients page through large topic
+    // lists, and describing every topic for each page would be wasteful.
     let shown = shown.into_iter().take(limit);
     let mut topics: Vec<_> = shown
         .map(|(id, entry)| describe(&app, &image, id, entry))

@@ -1,10 +1,10 @@
 //! Cluster events as seen by this broker, either as a list or as a live stream of server-sent
 //! events.
 //!
-//! Each broker numbers the events that it stores on its volume. An event id consists of the broker,
-//! the volume and the number. If a reader resumes on another broker, that broker can therefore
-//! detect the foreign id. It sends a `reset` event to show that the reader may have missed events,
-//! instead of silently continuing with its own numbering.
+//! Each broker numbers the events that it stores on its volume. An event id consists of the
+//! broker's id, the volume's id and the event's number. If a reader resumes on a different broker,
+//! the new broker can therefore see that the id is not one of its own. The new broker then sends a
+//! `reset` event, which warns the reader that it may have missed events.
 
 use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::slots::Slot;
@@ -26,7 +26,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The default number of events in a list, and the maximum in one chunk of a stream.
+/// The default number of events in a list response. This is also the maximum number of events in
+/// one chunk of a stream.
 const EVENTS_DEFAULT: u32 = 100;
 /// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
@@ -136,8 +137,9 @@ fn reset_event(list: &EventList) -> String {
     format!("event: reset\nid: {}\ndata: {data}\n\n", list.last_id)
 }
 
-/// Returns a message that sets the reader's last event id but contains no event. It lets the reader
-/// resume without missing anything if the connection breaks before the first event.
+/// Returns a server-sent message that has an id but no data, and therefore only sets the reader's
+/// last event id. If the connection breaks before the first real event, the reader can resume from
+/// this id without missing any events.
 fn place_mark(id: &str) -> String {
     format!("id: {id}\n\n")
 }

@@ -1,5 +1,5 @@
-//! Recovery after a majority of the voters have lost their volumes: inspecting what a broker still
-//! has, and making it the only voter.
+//! Disaster recovery after a majority of the voters have lost their volumes. These routes report
+//! the data that a surviving broker still has, and make that broker the only voter.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};
@@ -57,7 +57,8 @@ pub(crate) async fn recover(
     Ok(answer(at, described))
 }
 
-/// Returns the routes, under their current path and an older one.
+/// Returns the recovery routes. They are served both at `/recover` and at the older path
+/// `/found-anew`.
 pub(crate) fn routes() -> UtoipaMethodRouter<App> {
     let (schemas, mut described, handlers) = utoipa_axum::routes!(recovery_state, recover);
     let path = "/admin/brokers/{broker}/recover";

@@ -13,8 +13,9 @@ use pubsub_core::peer::Change;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// The user agents of older Rust clients, which cannot parse a grant that has users, user groups or
-/// the `monitor` permission. Grants are sent to these clients without those parts.
+/// The user agent prefixes of older Rust clients. These clients cannot parse a grant that has
+/// users, user groups or the `monitor` permission, so those parts are removed from the grants that
+/// they receive.
 const OLDER_CLIENTS: [&str; 2] = ["pubsub-client/0.1.", "pubsub-client/0.2."];
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.

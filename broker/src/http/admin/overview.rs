@@ -20,7 +20,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// The maximum number of partitions listed by name in each category. The rest are only counted.
+/// The maximum number of partitions that the overview lists by name for each kind of problem, such
+/// as having no leader. Any further partitions are only counted.
 const NAMED_MAX: usize = 20;
 
 /// Response to `GET /admin/overview`.
@@ -119,7 +120,8 @@ pub(crate) struct Troubled {
 }
 
 impl Health {
-    /// Checks every partition, and lists at most `named_max` by name in each category.
+    /// Computes the cluster's health by checking every partition. For each kind of problem, at most
+    /// `named_max` partitions are listed by name.
     pub(crate) fn of(
         image: &Image,
         seen: &Status,
@@ -163,8 +165,8 @@ impl Health {
         let down: Vec<_> = image.missed().collect();
         let fine =
             seen.controller.is_some() && offline.count == 0 && below.count == 0 && full.count == 0;
-        // The image is newer than the health assessment, so ignore an `Unreachable` fault if the
-        // image shows that the broker is up again.
+        // The cluster metadata is more recent than the health assessment. Ignore an `Unreachable`
+        // fault if the metadata shows that the broker is up again.
         let is_current =
             |fault: &&Fault| fault.cause != Cause::Unreachable || down.contains(&fault.broker);
         let faults: Vec<_> = assessment
@@ -202,9 +204,9 @@ impl Health {
     }
 }
 
-/// Returns a warning for each broker that is down and keeps partitions leaderless. The other
-/// in-sync replicas of those partitions have restarted, and must compare their logs with that
-/// broker's before one of them can lead.
+/// Returns a warning for each broker whose absence leaves partitions without a leader. This happens
+/// when the remaining in-sync replicas of a partition have restarted. They must compare their logs
+/// with the absent broker's log before any of them can become the leader.
 fn awaited_brokers(image: &Image) -> impl Iterator<Item = String> {
     let mut awaited = BTreeMap::<BrokerId, usize>::new();
     for (_, _, entry) in image.partitions() {
@@ -240,7 +242,8 @@ pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResul
             let gossip = said
                 .and_then(|member| member["status"].as_str())
                 .map(str::to_owned);
-            // Waiting for a broker that is known to be down would delay the whole response.
+            // Request the load only from live brokers. Waiting for a broker that is known to be
+            // down would delay the whole response.
             let load = if image.is_alive(id) {
                 monitor.load_of(id).await.ok()
             } else {

@@ -1,4 +1,4 @@
-//! Rebalancing, manual placement, and forgetting brokers.
+//! Routes that rebalance partitions, place replicas manually, and remove brokers from the cluster.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};

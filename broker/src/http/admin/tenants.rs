@@ -1,4 +1,4 @@
-//! Tenants. The operator creates them from `Tenant` resources.
+//! The routes for tenants. The Kubernetes operator creates tenants from `Tenant` resources.
 
 use super::{Admin, answer};
 use crate::http::serve::{App, Call, Segments};
@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-/// Declares the fields that a request may have. [`Tenant`] itself ignores unknown fields, so that
-/// clients can read responses from newer brokers, but a misspelled quota must not be treated as
-/// unlimited.
+/// Defines a struct that is used only to reject unknown fields in a request, so that a misspelled
+/// quota is not silently treated as unlimited. [`Tenant`] itself cannot do this. It must ignore
+/// unknown fields, so that clients can read responses from newer brokers.
 macro_rules! known_fields {
     ($name:ident { $($field:ident: $type:ty),* }) => {
         #[derive(Deserialize)]

@@ -1,5 +1,5 @@
-//! Adds to the OpenAPI document what many routes have in common: the errors that any change or any
-//! broker can return, and binary bodies.
+//! Completes the OpenAPI document with details that many routes share. These are the errors that
+//! any route or any write can return, and the schemas of binary bodies.
 
 use crate::http::route::RouteIndex;
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
@@ -129,7 +129,8 @@ fn show_bytes(operation: &mut Operation) {
     }
 }
 
-/// Declares that a publish has one record or several, with a matching response. The derive macro
+/// Declares in the OpenAPI document that a publish request can contain either one record or
+/// several, and that the response has a matching form. This is done here because the derive macro
 /// allows only one schema per media type.
 pub(in crate::http) fn one_or_many(operation: &mut Operation) {
     let any = |names: &[&str]| {

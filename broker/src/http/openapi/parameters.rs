@@ -31,8 +31,9 @@ fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
         .find(|operation| operation.method == *method)
 }
 
-/// Validates the query parameters of a request that matched the template `path`. A forwarded
-/// request is not checked, because its sender may run a later version with more parameters.
+/// Validates the query parameters of a request that matched the route template `path`. A request
+/// that another broker forwarded is not checked, because that broker may run a newer version that
+/// supports more parameters.
 ///
 /// # Errors
 /// 422 for parameters that the route does not accept, and for parameters without a value.
@@ -59,7 +60,8 @@ impl Operation {
     fn check(&self, mut query: Query<'_>) -> Result<(), ServiceError> {
         let mut faults = vec![];
         for (name, value) in query.given() {
-            // Caches and libraries add parameters that start with an underscore.
+            // Ignore parameters that start with an underscore, because caches and HTTP libraries
+            // add such parameters on their own.
             if name.starts_with('_') {
                 continue;
             }
