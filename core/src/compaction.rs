@@ -1,11 +1,12 @@
 //! Log compaction, which keeps the newest record of each key. It is modeled on Kafka's log cleaner.
-//! Each replica compacts its own log below its high watermark, so replicas may temporarily differ
-//! in older records, but never in the newest ones.
+//! Each replica compacts its own log below its high watermark. Replicas may therefore temporarily
+//! differ in the older records of a key, but never in the newest record.
 //!
 //! Compaction stays below the last stable offset, so every transaction that it encounters is
-//! decided. Aborted records are removed immediately, and committed records become ordinary records.
-//! The transaction's marker is then treated like a tombstone, because a replica that has copied the
-//! records must get the marker too.
+//! already committed or aborted. Aborted records are removed immediately, and committed records
+//! become ordinary records. The transaction's commit or abort marker is kept as long as a tombstone
+//! would be. A replica that has already copied the transaction's records needs that time to copy
+//! the marker too.
 
 use crate::ids::Offset;
 
@@ -16,10 +17,12 @@ use std::collections::BTreeMap;
 /// When compaction may and must remove records. Ages count from the time of the append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How long a tombstone is kept after all older records with its key have been removed. A
-    /// consumer that has read one of those records needs this time to reach the tombstone.
+    /// How long a tombstone is kept after all older records with its key have been removed, in
+    /// milliseconds. This gives a consumer that has already read one of the older records time to
+    /// read the tombstone too.
     pub tombstone_ms: i64,
-    /// The minimum compaction lag. Younger records are not removed, and do not replace older ones.
+    /// The minimum compaction lag, in milliseconds. Records younger than this are not removed, and
+    /// do not cause older records with the same key to be removed.
     pub lag_min_ms: Option<i64>,
     /// The maximum compaction lag. A log is compacted when it has an uncompacted record of this
     /// age, however little the log has grown.
@@ -48,7 +51,8 @@ impl Timing {
 /// The offset of each key's newest record, in a part of the log that has not been compacted yet.
 #[derive(Debug, Default)]
 pub struct Newest {
-    /// Indexed by the first half of the key's SHA-256 hash, because keys may be long.
+    /// The offsets, indexed by the first 128 bits of each record key's SHA-256 hash. The hash is
+    /// stored instead of the key because keys may be long.
     offsets: BTreeMap<u128, Offset>,
 }
 
@@ -91,9 +95,11 @@ impl Newest {
 pub enum Fate {
     /// The batch is unchanged.
     Stays,
-    /// The batch is replaced by this one.
+    /// The batch is replaced by the batch that this variant holds.
     Becomes(Batch),
-    /// The batch is removed, and the preceding gap is replaced by this gap, which covers both.
+    /// The batch is removed, and the batch before it is a gap (a placeholder batch without
+    /// records). That gap is replaced by the larger gap in this variant, which covers the offsets
+    /// of both batches.
     Joins(Batch),
 }
 
@@ -105,7 +111,8 @@ pub struct Compaction {
     /// Tombstones below this offset have been kept long enough for consumers to see them, and are
     /// removed too.
     settled: Offset,
-    /// The previous batch, if it is a gap.
+    /// The previous batch, if it is a gap (a placeholder batch whose records have all been
+    /// removed).
     gap: Option<Batch>,
     /// The number of records that were kept so far.
     pub records: u64,
@@ -125,7 +132,8 @@ impl Compaction {
         }
     }
 
-    /// Returns the last processed batch, if it is now a gap.
+    /// Returns the last processed batch, if compaction has turned it into a gap (a placeholder
+    /// batch without records).
     pub fn gap(&self) -> Option<&Batch> {
         self.gap.as_ref()
     }
@@ -196,7 +204,8 @@ mod tests {
     use crate::record::{BatchBuilder, ValueKind};
     use proptest::prelude::*;
 
-    /// The batches of a log. Each record is its key (0: none) and whether it is a tombstone.
+    /// Describes a test log as a list of batches. Each record of a batch is a pair: the record's
+    /// key (0 means no key), and whether the record is a tombstone.
     type Shape = Vec<Vec<(u8, bool)>>;
 
     fn log(shape: &Shape) -> Vec<Batch> {

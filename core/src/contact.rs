@@ -1,16 +1,16 @@
-//! Tracks whether a broker is still in contact with its cluster, and which partitions it may serve
-//! when it is not.
+//! Tracks whether a broker is still in contact with its cluster, and which partitions the broker
+//! may serve after it has lost contact.
 //!
 //! A broker that has lost contact with the controller cannot determine whether the cluster has
 //! replaced it, or whether the whole cluster has no controller. However, a partition cannot commit
-//! records without at least one member of its ISR. So the broker's view of a partition is still
-//! current as long as all ISR members respond, and none of them reports that the broker was fenced.
+//! records without at least one member of its ISR. The broker's view of a partition is therefore
+//! still current if all ISR members respond, and none of them reports that the broker was fenced.
 //!
-//! A broker that is in contact with the controller knows each partition's leader, but cannot serve
-//! a partition whose leader it cannot reach.
+//! A broker that is in contact with the controller knows each partition's leader. It can serve a
+//! partition only if it can reach that leader.
 //!
-//! Time is counted in ticks that the process has run, so that a pause of this process is not
-//! mistaken for other brokers being unresponsive.
+//! Time is measured in ticks, which are counted only while this process runs. A pause of this
+//! process is therefore not mistaken for other brokers being unresponsive.
 
 use crate::control::Status;
 use crate::control::image::{Image, PartitionEntry};
@@ -26,17 +26,19 @@ pub const TICK_MS: u64 = 250;
 const PROBE_TICKS: u64 = 4;
 /// The number of ticks without a controller after which all brokers and discovery are queried.
 const SEARCH_TICKS: u64 = 8;
-/// The number of ticks for which a response stays valid. This is long enough for several elections.
+/// The number of ticks for which a response from another broker counts as proof of contact. The
+/// period is long enough for several controller elections.
 const TIMEOUT_TICKS: u64 = 20;
 
-/// The live brokers according to one broker. Peers exchange it directly and through discovery.
+/// One broker's view of which brokers are alive. Brokers exchange this view directly and through
+/// the discovery service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The sender's cluster.
     pub cluster_id: ClusterId,
-    /// The sender's applied image.
+    /// The position (epoch and version) of the metadata image that the sender has applied.
     pub at: At,
-    /// The brokers that this image has not fenced, including those that are draining.
+    /// The brokers that are not fenced in the sender's image, including brokers that are draining.
     pub alive: BTreeSet<BrokerId>,
     /// Whether the sender has a controller, is registered, and has a working disk.
     pub is_serving: bool,
@@ -47,7 +49,8 @@ pub struct Membership {
 pub struct Local {
     /// This broker's view of the membership.
     pub membership: Membership,
-    /// The controller whose heartbeats this broker receives, or this broker itself.
+    /// The controller whose heartbeats this broker receives. If this broker is the controller, its
+    /// own id.
     pub controller: Option<BrokerId>,
     /// Whether this broker's disk has stopped completing writes.
     pub is_disk_stalled: bool,
@@ -120,9 +123,12 @@ impl Detached {
         !needed.iter().all(|member| self.reachable.contains(member))
     }
 
-    /// Returns whether a client of these partitions should switch to another broker. That is the
-    /// case if all of the partitions are stale here. If only some are stale, it is the case only if
-    /// other brokers are known to be serving without this one.
+    /// Returns whether a client that uses these partitions should switch to another broker. A
+    /// partition is stale if it may have records or a leader that this broker does not know.
+    ///
+    /// The client should switch if all of the partitions are stale. If only some are stale, the
+    /// client should switch only if other brokers are known to be serving clients without this
+    /// broker.
     pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
         let mut has_stale = false;
         let mut has_current = false;
@@ -150,8 +156,8 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// Creates a tracker that starts in contact, because a broker gets its first image from a
-    /// controller.
+    /// Creates a tracker whose initial state is "in contact". That is accurate because the broker
+    /// has just received its first image from a controller.
     pub fn new(me: BrokerId, rules: Rules) -> Self {
         Self {
             me,
@@ -173,8 +179,9 @@ impl Contact {
 
         if local.controller == Some(self.me) && local.membership.is_serving {
             self.confirm();
-            // Report to discovery, because a fenced broker may be running and able to reach only
-            // discovery.
+            // While some broker is fenced, the controller regularly sends the membership to
+            // discovery. The fenced broker may still be running, and discovery may be the only
+            // service that can inform it of the fencing.
             let reports =
                 local.membership.alive != *brokers && self.now.is_multiple_of(PROBE_TICKS);
             return Vec::from_iter(reports.then_some(Source::Discovery));
@@ -225,15 +232,16 @@ impl Contact {
         }
     }
 
-    /// Returns `None` while the broker is in contact.
+    /// Returns a description of the lost contact, or `None` while this broker is in contact with
+    /// its cluster.
     pub fn detached(&self, local: &Local) -> Option<Detached> {
         let is_in_contact = self.now - self.confirmed_at < TIMEOUT_TICKS && !local.is_disk_stalled;
         if is_in_contact || self.rules.without(Weakening::NeverDetached) {
             return self.partly_cut_off(local);
         }
 
-        // A broker that cannot write receives no new records or images, whichever brokers it can
-        // reach.
+        // If this broker's disk is stalled, treat all peers as unreachable. A broker that cannot
+        // write to disk cannot store new records or images from any peer.
         let peers = self
             .reached_at
             .keys()
@@ -248,8 +256,9 @@ impl Contact {
     }
 
     fn partly_cut_off(&self, local: &Local) -> Option<Detached> {
-        // Links that are down count only while there is a controller. Without one, dead brokers
-        // stay alive in the image, and would be mistaken for broken links.
+        // Consider broken links only while there is a controller. Without a controller, dead
+        // brokers are not fenced and stay alive in the image. A dead broker would then be mistaken
+        // for a live broker with a broken link.
         let is_cut = local.membership.is_serving && !local.cut_from.is_empty();
         (is_cut && !self.rules.without(Weakening::LinksIgnored)).then(|| Detached {
             reachable: &local.membership.alive - &local.cut_from,
@@ -299,7 +308,7 @@ mod tests {
         }
     }
 
-    /// Returns a partition that the first member of its ISR leads.
+    /// Returns a partition entry with the given ISR. The first ISR member is the leader.
     fn entry(isr: &[BrokerId]) -> PartitionEntry {
         PartitionEntry {
             replicas: isr.to_vec(),
@@ -314,7 +323,8 @@ mod tests {
         }
     }
 
-    /// Runs for one timeout period, during which only these sources respond.
+    /// Advances `contact` by `TIMEOUT_TICKS` ticks, during which only the sources in `responses`
+    /// respond. Returns the resulting state, or `None` if the broker is still in contact.
     fn run(
         contact: &mut Contact,
         local: &Local,

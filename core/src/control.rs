@@ -95,10 +95,11 @@ pub struct Hard {
     pub storage_id: StorageId,
     /// The number of processes that were started on this volume, including this one.
     pub boot: u64,
-    /// Highest controller epoch promised or seen.
+    /// The highest controller epoch that this broker has seen, or in which it has voted for a
+    /// candidate.
     pub epoch: ControllerEpoch,
-    /// The candidate to which `epoch` was promised. A broker that returns with another volume
-    /// counts as a different candidate.
+    /// The candidate that this broker voted for in `epoch`. A candidate that restarts with a
+    /// different volume counts as a different candidate.
     pub voted_for: Option<Voter>,
     /// The newest accepted image.
     pub accepted: Option<Arc<Image>>,
@@ -117,7 +118,7 @@ pub struct ControlConfig {
     pub peer_base: String,
     /// The advertised address of the Kafka listener, as `host:port`.
     pub kafka: Option<String>,
-    /// Failure domain.
+    /// The failure domain that this broker runs in, such as an availability zone.
     pub zone: Option<String>,
     /// Oldest and newest feature level that this program reads and writes; [`VERSIONS`] in
     /// production.
@@ -129,15 +130,17 @@ pub struct ControlConfig {
     /// The founders (initial voters) of a new cluster. With `None`, this broker does not create a
     /// cluster. The list may become known later ([`Input::Genesis`]).
     pub genesis: Option<Vec<BrokerId>>,
-    /// Whether the controller hands over its role to a voter with a higher id, once that voter has
-    /// been running again for a while. This corresponds to preemption in the Bully algorithm,
+    /// Whether the controller hands over its role to a restarted voter with a higher id, once that
+    /// voter has been running for a while. This corresponds to preemption in the Bully algorithm,
     /// except that the higher voter never takes the role by force.
     pub preempt: bool,
-    /// Multiplies every timeout: 1 on a LAN, more on starved machines or a WAN.
+    /// A factor that multiplies every timeout. It is 1 on a LAN, and higher on overloaded machines
+    /// or a WAN.
     pub timeout_scale: u32,
     /// The seed for all randomness in the machine.
     pub seed: u64,
-    /// The enabled rules. All are enabled in production.
+    /// The protocol rules that are enabled. Tests can disable individual rules, but all rules are
+    /// enabled in production.
     pub rules: Rules,
 }
 
@@ -159,15 +162,16 @@ pub enum Input {
         /// The broker that refused the connection.
         peer: BrokerId,
     },
-    /// Discovery has reported the founders. Ignored if they are already known, or if the volume
+    /// Discovery has reported the founders, which are the initial voters of a new cluster. This
+    /// input is ignored if the founders are already known, or if this broker's volume already
     /// belongs to a cluster.
     Genesis(Vec<BrokerId>),
-    /// Brokers whose addresses the shell knows from configuration or discovery. They are added to
-    /// the known brokers. The list is only a hint, which an unregistered process uses to find
-    /// brokers to announce itself to.
+    /// Brokers whose addresses the shell knows from the configuration or from discovery. They are
+    /// added to the known brokers. The list is only a hint: a broker that is not registered yet
+    /// announces itself to the brokers on it.
     Peers(Vec<BrokerId>),
-    /// A request to discovery has completed. This input follows the request's [`Input::Peers`], and
-    /// precedes its [`Input::Genesis`].
+    /// A request to the discovery service has completed. For one request, the shell delivers
+    /// [`Input::Peers`] first, then this input, and then [`Input::Genesis`].
     Discovery {
         /// Whether the request succeeded.
         responded: bool,
@@ -182,8 +186,9 @@ pub enum Input {
     },
     /// Several admin requests. They are processed in order, but committed in a single image.
     ProposeAll(Vec<(Ticket, Command)>),
-    /// Continue as the only voter, because most other voters have permanently lost their volumes.
-    /// The response is an [`Action::Reply`].
+    /// A request to recover the cluster with this broker as its only voter. It is used when a
+    /// majority of the voters have permanently lost their volumes. The response is an
+    /// [`Action::Reply`].
     FoundAnew {
         /// Identifies the reply.
         ticket: Ticket,
@@ -193,8 +198,8 @@ pub enum Input {
     /// A leader on this broker requests an ISR change, which is forwarded to the controller. There
     /// is no reply, because the image shows the result.
     AlterIsr(AlterIsr),
-    /// This broker received a request that needs a feature level. The controller raises the level
-    /// once all brokers support it.
+    /// This broker received a request that requires a higher feature level than the cluster has.
+    /// The controller raises the cluster's level once all brokers support the required level.
     Need {
         /// The required feature level.
         level: u16,
@@ -204,7 +209,7 @@ pub enum Input {
         /// Whether the storage accepts writes.
         healthy: bool,
     },
-    /// Replicas on this broker that were elected as leaders decline to lead.
+    /// Replicas on this broker were elected as partition leaders, but decline the leadership.
     Declined(Vec<Decline>),
     /// The health monitor's conclusions changed.
     Health(Assessment),
@@ -213,8 +218,8 @@ pub enum Input {
         /// How long the write took.
         took_ms: u64,
     },
-    /// The response to [`Action::Pause`]: the same request, with only the partitions that have no
-    /// publish in flight.
+    /// The response to [`Action::Pause`]. It repeats the pause request, but lists only the
+    /// partitions that no longer have a publish in flight.
     Paused(Pause),
     /// The process is about to stop and must hand over its leaderships. [`Action::Stopped`] reports
     /// when the handover has finished or timed out.
@@ -249,7 +254,8 @@ pub enum Action {
         pause: Pause,
         /// How long to wait for the publishes in flight.
         wait_ms: u64,
-        /// When to accept publishes again if leadership has not moved.
+        /// How long the pause lasts, in milliseconds. If leadership has not moved by then, the
+        /// partitions accept publishes again.
         lasts_ms: u64,
     },
     /// An event to log, count and display.
@@ -289,15 +295,17 @@ pub enum Command {
         /// Delete the topic only if its owner has this `uid`, or if it has no owner.
         #[serde(default)]
         owner_uid: Option<String>,
-        /// Delete the topic only if these brokers still lead its partitions in these epochs. Each
-        /// of these leaders has reported that its partition is empty.
+        /// If set, the leader and leader epoch of each partition at the time when that leader
+        /// reported the partition as empty. The topic is deleted only if all leaders and epochs are
+        /// still the same.
         #[serde(default)]
         empty: Option<Vec<(BrokerId, LeaderEpoch)>>,
     },
     /// Changes a topic's settings, and adds partitions if requested.
     AlterTopic {
         name: TopicName,
-        /// The changes. They apply to the settings that the image has at commit time.
+        /// The changes. They are applied to the topic's current settings when the command is
+        /// committed.
         change: TopicPatch,
         /// Change the topic only if its owner has this `uid`, or if it has no owner.
         owner_uid: Option<String>,
@@ -378,11 +386,11 @@ pub enum Command {
         name: TopicName,
         /// The partition. `None` means all partitions.
         partition: Option<u32>,
-        /// The new leader. The default is the preferred replica, or any live replica if no clean
-        /// election is possible.
+        /// The new leader. The default is the preferred replica. If only an unclean election is
+        /// possible, the default is any live replica.
         broker: Option<BrokerId>,
-        /// Elect an out-of-sync replica for partitions without a leader. Acknowledged records that
-        /// it lacks are lost.
+        /// Whether to allow an unclean election, in which an out-of-sync replica becomes the leader
+        /// of a partition that has none. Acknowledged records that this replica lacks are lost.
         unclean: bool,
     },
     /// Runs a command only if the topic's owner has this `uid`, or if the topic has no owner.
@@ -449,8 +457,8 @@ pub enum Refusal {
     /// Too many changes are pending. Nothing was changed.
     #[error("too many changes are pending, and nothing was changed; retry in a second")]
     Overloaded,
-    /// The topic's leaders have changed since they reported that the topic is empty. Nothing was
-    /// changed.
+    /// A request to delete an empty topic failed, because partition leaders changed after the topic
+    /// was found to be empty. Nothing was changed.
     #[error(
         "the leaders of topic {name} changed while the topic was being checked for records; nothing was \
         deleted, try again"

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// Returns the indices of the backups that started before `cutoff_ms`, except the newest one of
-/// each series.
+/// Returns the indices of the backups that started before `cutoff_ms`, except the newest backup of
+/// each series. A series consists of the backups of the same topics of one cluster.
 ///
-/// A series consists of the backups of the same topics of one cluster. If only the newest backup
-/// overall were kept, a backup of a reinstalled, empty cluster could cause the last backup that has
-/// the data to be deleted.
+/// Keeping only the newest backup overall would be unsafe. After a cluster is reinstalled, the
+/// newest backup is empty, and the last backup that contains the data could then be deleted.
 pub fn expired<S: Ord>(backups: &[(i64, S)], cutoff_ms: i64) -> Vec<usize> {
     let mut newest = BTreeMap::new();
     for (index, (started_ms, series)) in backups.iter().enumerate() {

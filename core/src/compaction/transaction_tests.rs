@@ -1,4 +1,5 @@
-//! Compaction of logs with transactions, as Kafka consumers of committed records see it.
+//! Tests of the compaction of logs that contain transactions. They check what a Kafka consumer with
+//! `read_committed` isolation reads afterwards.
 #![allow(clippy::unwrap_used)]
 
 use super::{Compaction, Fate, Newest};
@@ -9,8 +10,9 @@ use crate::record::{Batch, BatchBuilder, ValueKind};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A producer id, record keys and a commit flag. A step without keys is a commit or abort marker.
-/// Producer 0 is not transactional.
+/// One step in building a test log: a producer id, record keys and a commit flag. A step with keys
+/// appends records. A step without keys appends a marker, which commits the producer's transaction
+/// if the flag is set and aborts it otherwise. Producer 0 is not transactional.
 type Step = (u64, Vec<u8>, bool);
 
 /// A log in which every transaction has ended.
@@ -26,7 +28,8 @@ struct Log {
 fn records(producer: u64, keys: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new();
     for key in keys {
-        // These keys resemble the keys of markers, which compaction must not confuse with them.
+        // Use record keys that look like the keys of transaction markers, to check that compaction
+        // does not confuse records with markers.
         builder.push(Some(&[0, 0, 0, *key]), b"", ValueKind::Bytes, b"x");
     }
     let plain = builder.build(0, LeaderEpoch(1), 5).unwrap();
@@ -113,8 +116,9 @@ impl Log {
         compaction.deletions
     }
 
-    /// Reads the log in responses of `response_batches` batches, as librdkafka does. That client is
-    /// the strictest about the list of aborted transactions.
+    /// Reads the log as a librdkafka consumer would, in responses of `response_batches` batches
+    /// each. The test imitates librdkafka because, of all Kafka clients, it depends most strictly
+    /// on a response's list of aborted transactions.
     fn consume(&self, response_batches: usize) -> BTreeMap<Offset, u8> {
         let mut seen = BTreeMap::new();
         for response in self.batches.chunks(response_batches) {

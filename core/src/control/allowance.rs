@@ -9,10 +9,10 @@ use crate::health::assessment::Assessment;
 use crate::health::{ALLOWANCE_MS_MAX, ALLOWANCE_STEP_MS};
 use crate::rules::Weakening;
 
-/// The maximum allowance that failed election attempts alone can cause. It is low because an
-/// attempt may fail for reasons other than slowness.
+/// The maximum extra time that is added to timeouts because of failed election attempts alone, in
+/// milliseconds. The limit is low because an attempt may fail for reasons other than slowness.
 const BACKOFF_MS_MAX: Mono = 400;
-/// How long a delay that this broker has observed affects its timeouts.
+/// How long timeouts stay extended after this broker has observed a delay, in milliseconds.
 const REMEMBERED_MS: Mono = 15_000;
 
 impl Control {
@@ -25,16 +25,17 @@ impl Control {
         }
     }
 
-    /// Adapts the timeouts to the duration of the last write, which depends on the image's size.
-    /// The other voters are expected to need the same time for their writes.
+    /// Extends the timeouts according to how long the last write of the durable state took. That
+    /// duration depends on the size of the image, so the other voters are expected to need about as
+    /// long for their own writes.
     pub(super) fn persisted(&mut self, now: Mono, took_ms: Mono) {
         if took_ms < ALLOWANCE_STEP_MS || self.config.rules.without(Weakening::FixedTimeouts) {
             return;
         }
         self.allow_for(now, took_ms);
 
-        // Restart the timers. They wait for responses to messages that could be sent only after the
-        // write had completed.
+        // Restart the election timers. They measure the wait for responses, but this broker could
+        // not send its messages until the write had completed.
         let wait = self.election_wait();
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
@@ -46,7 +47,8 @@ impl Control {
         }
     }
 
-    /// Increases the allowance after a failed attempt, so that the next attempt has more time.
+    /// Extends the timeouts after a failed election attempt, so that the next attempt has more
+    /// time.
     pub(super) fn back_off(&mut self, now: Mono) {
         self.allow_for(
             now,

@@ -7,8 +7,8 @@ use super::image::{Image, Op};
 use crate::feature::Feature;
 use crate::ids::TopicId;
 
-/// Returns the operation that records a backup. The new time replaces the stored one even if it is
-/// earlier, so that a wrong clock does no lasting harm.
+/// Returns the operation that records the time of a backup. The new time replaces the stored time
+/// even if it is earlier. Otherwise a future time from a wrong clock could never be corrected.
 pub(super) fn record(image: &Image, at_ms: i64) -> Result<Change, Refusal> {
     if !image.has(Feature::Backups) {
         let detail =

@@ -19,8 +19,8 @@ pub(super) const GROUP_MAX: usize = 100;
 /// The controller's progress in returning leadership.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
-    /// The partitions of the current group that are still waiting for their current leaders to
-    /// pause.
+    /// The partitions in the group whose leadership is currently being returned to the preferred
+    /// replicas. Each is still waiting for its current leader to pause publishes.
     group: Vec<TopicPartition>,
     next_group: Mono,
     /// Partitions that are exempt from balancing, and until when.
@@ -30,8 +30,8 @@ pub(super) struct Balance {
 }
 
 impl Balance {
-    /// Returns the operations that are due. `stable` brokers have been healthy for long enough to
-    /// lead again.
+    /// Returns the leader changes that are due. `stable` is the set of brokers that have been
+    /// healthy for long enough to become leaders again.
     pub(super) fn step(
         &mut self,
         now: Mono,
@@ -87,9 +87,9 @@ impl Balance {
             !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
         });
         self.group = due.take(GROUP_MAX).collect();
-        // Exempt these partitions from the next groups for a while. Otherwise a partition that
-        // cannot be handed over would be paused repeatedly, and would take the place of other
-        // partitions in later groups.
+        // Exclude the selected partitions from leader balancing for a while. Otherwise a partition
+        // whose handover keeps failing would be selected and paused in every round, and would keep
+        // other partitions from being selected.
         self.held.extend(
             self.group
                 .iter()
@@ -98,8 +98,8 @@ impl Balance {
     }
 }
 
-/// Returns the operation that makes the preferred replica the leader, if it is fit to lead and does
-/// not lead yet.
+/// Returns the operation that makes the partition's preferred replica its leader. Returns `None` if
+/// that replica is already the leader, or if leadership cannot safely move to it now.
 fn to_preferred(
     image: &Image,
     partition: TopicPartition,

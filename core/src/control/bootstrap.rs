@@ -2,8 +2,9 @@
 //! volumes create a cluster, they query every other known broker to find out whether a cluster
 //! already exists.
 //!
-//! The list of founders comes from the configuration, and may be outdated. If it names a single
-//! broker, losing that broker's volume would otherwise be enough to create a second cluster.
+//! The list of founders comes from the configuration, and may be outdated. For example, it may name
+//! only one broker although the cluster has grown since. Without this check, that broker would
+//! create a second cluster if it lost its volume.
 
 use super::machine::Control;
 use super::state::{Bootstrap, Membership, Role};
@@ -12,7 +13,8 @@ use crate::ids::BrokerId;
 use crate::peer::messages::Message;
 use crate::rules::Weakening;
 
-/// Why a founder with an empty volume does not create a cluster.
+/// The reason why a founder (an initial voter) with an empty volume does not create a new cluster
+/// yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapObstacle {
     /// Discovery may not have reported all brokers yet.
@@ -35,8 +37,9 @@ pub enum BootstrapObstacle {
 }
 
 impl Control {
-    /// Postpones bootstrapping until [`super::Input::Discovery`]. If discovery responds, a sole
-    /// founder waits `delay_ms` longer.
+    /// Postpones the creation of a cluster until [`super::Input::Discovery`] arrives. If discovery
+    /// responds and this broker is the only founder (initial voter), the broker waits another
+    /// `delay_ms` so that other brokers can register with discovery.
     pub fn await_discovery(&mut self, delay_ms: Mono) {
         self.bootstrap.awaits_discovery = true;
         self.bootstrap.delay = delay_ms;
@@ -55,9 +58,10 @@ impl Control {
             match self.bootstrap.responses.get(&id) {
                 Some(Membership::InCluster) => return Some(BootstrapObstacle::ClusterExists(id)),
                 Some(Membership::Empty) => {}
-                // With several founders, stop waiting for an unresponsive broker after a while.
-                // Several empty founders are evidence that the cluster is new, and discovery may
-                // still list brokers that were removed.
+                // If there are several founders (initial voters), stop waiting for an unresponsive
+                // broker after a while. When several founders all have empty volumes, the cluster
+                // is probably new. The unresponsive broker may be one that was removed but that
+                // discovery still lists.
                 Some(Membership::Pending { since })
                     if !is_sole_founder && now >= since + self.timing.settle => {}
                 Some(Membership::Pending { .. }) | None => silent = silent.or(Some(id)),
@@ -89,8 +93,9 @@ impl Control {
         }
     }
 
-    /// If this broker is a founder with an empty volume, also sends its ELECTION message to the
-    /// known brokers that are not founders. Brokers of every release respond with their cluster id.
+    /// Sends the ELECTION message also to the known brokers that are not founders (initial voters),
+    /// to find out whether a cluster already exists. Brokers of every release respond with their
+    /// cluster id. Does nothing unless this broker is a founder with an empty volume.
     pub(super) fn ask_non_founders(&mut self, now: Mono, election: &Message) {
         if !self.may_found() {
             return;
@@ -104,8 +109,9 @@ impl Control {
         }
     }
 
-    /// Records whether the sender of an OK response belongs to a cluster. The result is kept after
-    /// the election round ends, so a cluster member that stops responding still counts as a member.
+    /// Records whether the broker that responded to an ELECTION message belongs to a cluster. The
+    /// result is kept after the election round ends, so a cluster member that stops responding
+    /// still counts as a member.
     pub(super) fn note_membership(&mut self, from: BrokerId, in_cluster: bool) {
         if let Some(response) = self.bootstrap.responses.get_mut(&from) {
             *response = if in_cluster {

@@ -1,4 +1,5 @@
-//! One candidacy for controller, in three phases: probe, claim and win.
+//! A broker's attempt to become the controller. It has three phases: the broker probes the other
+//! voters, claims a new epoch, and wins once enough voters grant the claim.
 
 use super::Event;
 use super::image::Image;
@@ -37,8 +38,8 @@ impl Control {
         self.end_probe(now);
     }
 
-    /// Ends the probe once every rival has responded or refused the connection, or the probe has
-    /// timed out.
+    /// Ends the probe phase of an election, if every other voter has responded or refused the
+    /// connection, or if the probe has timed out.
     pub(super) fn end_probe(&mut self, now: Mono) {
         let rivals = self.rivals();
         let Role::Probing(probe) = &self.election.role else {
@@ -57,7 +58,8 @@ impl Control {
             None => self.all_found(&rivals, &answers) && self.bootstrap_obstacle(now).is_none(),
         };
         if !goes {
-            // Founders probe often, so that a cold start only has to wait for the last founder.
+            // A broker that may create a new cluster retries the probe after only a short wait. The
+            // cluster then forms soon after the last of its initial voters has started.
             let wait = if self.may_found() {
                 let joined = answers.values().any(|answer| answer.in_cluster);
                 let least = if joined {
@@ -110,16 +112,18 @@ impl Control {
         !self.awaits_all_voters() || have_all_responded || now >= since + self.timing.all_voters
     }
 
-    /// Returns whether to wait for all voters instead of only a majority. This is the case until
-    /// this process has registered, because the whole cluster may have restarted. One voter of the
-    /// majority may then have been restored from an old volume snapshot without being detected, and
-    /// the newest image may exist only on a voter outside that majority.
+    /// Returns whether an election should wait for responses from all voters instead of only a
+    /// majority.
+    ///
+    /// It should until this process has registered, because the whole cluster may have restarted.
+    /// After such a restart, one voter may be running on an old volume snapshot without being
+    /// detected. A majority that includes this voter may then lack the newest image.
     fn awaits_all_voters(&self) -> bool {
         self.registered_as.is_none() && !self.config.rules.without(Weakening::NoWaitForVoters)
     }
 
-    /// Returns whether every founder has responded, has an empty volume, and has the same list of
-    /// founders.
+    /// Returns whether every founder (initial voter of a new cluster) has responded, has an empty
+    /// volume, and has the same list of founders as this broker.
     fn all_found(&self, rivals: &[BrokerId], answers: &BTreeMap<BrokerId, Answer>) -> bool {
         let agrees = |id: &&BrokerId| {
             let answer = answers.get(id);
@@ -131,7 +135,8 @@ impl Control {
         self.may_found() && (agreed == rivals.len() || enough)
     }
 
-    /// Stands for election in the next epoch.
+    /// Makes this broker a candidate for controller in the next epoch, and requests the votes of
+    /// the other voters.
     fn claim(&mut self, now: Mono, handover: bool, answers: &BTreeMap<BrokerId, Answer>) {
         self.hard.epoch = ControllerEpoch(self.hard.epoch.max(self.seen_epoch).0 + 1);
         self.hard.voted_for = Some(self.voter());
@@ -166,7 +171,8 @@ impl Control {
         self.try_win(now);
     }
 
-    /// Sends CLAIM to every voter that has not granted it yet.
+    /// Sends the CLAIM message, which requests a vote, to every voter that has not yet voted for
+    /// this candidate.
     pub(super) fn send_claims(&mut self) {
         let Role::Claiming(claim) = &self.election.role else {
             return;
@@ -278,8 +284,9 @@ impl Control {
         }
     }
 
-    /// Returns whether too few voters responded to the last probe. Creating a cluster requires
-    /// responses from all founders. In an existing cluster, a majority of the voters is enough.
+    /// Returns whether too few voters responded to this broker's last election probe. Creating a
+    /// cluster requires responses from all initial voters. In an existing cluster, a majority of
+    /// the voters is enough.
     fn probe_lacked_responses(&self) -> bool {
         if self.may_found() {
             self.election.probe_timed_out
@@ -438,8 +445,8 @@ impl Control {
             return;
         }
         if fresher {
-            // The voter has accepted a newer image. Count its promise only if the response includes
-            // that image.
+            // The voter has accepted a newer image than this candidate has. Count the vote only if
+            // the response includes that image.
             let Some(image) = image.filter(|image| image.at == at) else {
                 return;
             };
@@ -461,8 +468,9 @@ impl Control {
         self.try_win(now);
     }
 
-    /// Becomes controller if a majority of the newest image's voters have granted the claim. A new
-    /// cluster needs the grants of all founders.
+    /// Makes this broker the controller if it has the votes of a majority of the voters that are
+    /// listed in the newest image. To create a new cluster, it needs the votes of all initial
+    /// voters.
     pub(super) fn try_win(&mut self, now: Mono) {
         let Role::Claiming(claim) = &self.election.role else {
             return;

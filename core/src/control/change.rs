@@ -16,7 +16,7 @@ pub(crate) struct Change {
     pub(crate) ops: Vec<Op>,
 }
 
-/// Returns a topic that users may change.
+/// Looks up a topic that a user wants to change. Fails if the topic is internal or does not exist.
 pub(super) fn ours<'a>(
     image: &'a Image,
     name: &TopicName,
@@ -99,7 +99,8 @@ pub(super) fn lead(entry: &mut PartitionEntry, leader: Option<BrokerId>) {
     entry.leader = leader;
     entry.leader_epoch = LeaderEpoch(entry.leader_epoch.0 + 1);
 
-    // After an unclean election, no other replica is known to match the new leader's log.
+    // If the new leader is outside the ISR (an unclean election), it becomes the only ISR member.
+    // No other replica is known to match its log.
     if let Some(outsider) = leader.filter(|id| !entry.isr.contains(id)) {
         entry.isr = vec![outsider];
     }

@@ -44,15 +44,18 @@ struct Cluster {
     faults: Option<Faults>,
     /// Hash of the committed image of every version (M1).
     chain: BTreeMap<u64, ImageHash>,
-    /// The broker that proposed in each epoch (E1).
+    /// For each controller epoch, the broker that proposed images in it. There must be only one
+    /// such broker (E1).
     proposers: BTreeMap<ControllerEpoch, BrokerId>,
     newest: Option<Arc<Image>>,
     /// The brokers that have ever accepted each image.
     holders: BTreeMap<(ImageHash, At), BTreeSet<BrokerId>>,
     rules: Rules,
-    /// The feature levels that brokers started from now on support.
+    /// The oldest and newest supported feature level for any broker that the test starts from now
+    /// on.
     versions: (u16, u16),
-    /// Partitions whose publishes in flight never complete when they are paused.
+    /// The partitions that simulate a publish that stays in flight forever, so that pausing them
+    /// never completes.
     busy: BTreeSet<TopicPartition>,
 }
 

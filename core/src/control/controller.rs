@@ -16,8 +16,9 @@ use crate::peer::messages::Message;
 use crate::rules::Weakening;
 use std::collections::BTreeSet;
 
-/// The maximum number of versions by which a broker's metadata may lag if leadership is to be
-/// returned to that broker. A healthy broker lags only by the few commits that are in flight.
+/// The controller returns a partition's leadership to its preferred broker only if that broker's
+/// metadata lags by at most this many versions. A healthy broker lags only by the few commits that
+/// are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
 /// What the controller concludes from the brokers' sessions.
@@ -25,7 +26,8 @@ const VERSIONS_BEHIND_MAX: u64 = 8;
 struct SessionReview {
     timed_out: BTreeSet<BrokerId>,
     stopping: BTreeSet<BrokerId>,
-    /// Fenced brokers that respond again and have applied the metadata that they must know.
+    /// Fenced brokers that respond again and whose metadata is recent enough for them to be
+    /// unfenced.
     returned: BTreeSet<BrokerId>,
     storage_failed: BTreeSet<BrokerId>,
     /// Processes that do not support the cluster's feature level.
@@ -47,7 +49,8 @@ impl Control {
             return false;
         };
 
-        // Only one proposal is in flight at a time. Work that arrives meanwhile goes into the next.
+        // Only one proposal is in flight at a time. Work that arrives meanwhile is included in the
+        // next proposal.
         let has_work = leading.review || !leading.alters.is_empty() || !leading.commands.is_empty();
         if !leading.ready || leading.inflight.is_some() || !has_work {
             return false;
@@ -118,7 +121,8 @@ impl Control {
         draft.extend(moves);
     }
 
-    /// Brings the sessions up to date, and sorts the brokers by what must be done about them.
+    /// Updates the brokers' sessions, and groups the brokers by the action that the controller must
+    /// take, such as fencing or unfencing.
     fn classify_sessions(&mut self, now: Mono, draft: &Draft) -> SessionReview {
         let mut review = SessionReview::default();
         let level = draft.image().feature_level;
@@ -158,7 +162,8 @@ impl Control {
             } else if !is_fenced && session.stopping {
                 review.stopping.insert(*id);
             } else if is_fenced && responds && !supports_level {
-                // The controller raised the level while this broker was down.
+                // The controller raised the cluster's feature level while this broker was down, and
+                // the broker does not support the new level.
                 review.outdated.push(Rejection {
                     broker: *id,
                     run_id: entry.run_id,
@@ -238,8 +243,10 @@ impl Control {
             let is_id_in_use = known.is_some_and(|known| known.state != BrokerState::Fenced)
                 && session.alive(now, &timing);
             if !is_successor && is_id_in_use && id != me {
-                // Two running processes have the same broker id. The registered one stays, and the
-                // other is rejected. Wait first, because the registered one may yet time out.
+                // Two running processes have the same broker id. The process that is already
+                // registered stays, and the new process is rejected. Wait for two session timeouts
+                // before rejecting, because the registered process may have died and its session
+                // may still expire.
                 if now >= responding_since + 2 * timing.session {
                     let reason = format!(
                         "another running process is broker {id}; give this broker its own id"
@@ -317,9 +324,9 @@ impl Control {
                 .handovers
                 .due(now, &self.timing, draft.image(), change.ops);
             if ops.len() < op_count {
-                // Requests are committed atomically and in order. So this request waits until all
-                // the leaders that it replaces have paused their partitions, and later requests
-                // wait behind it.
+                // This request changes leaders, and some of the current leaders have not paused
+                // their partitions yet. A request is committed as a whole, so put it back in the
+                // queue. Requests are also committed in order, so later requests wait behind it.
                 leading.commands.push_front((ticket, command));
                 break;
             }
@@ -331,8 +338,9 @@ impl Control {
                 }
             }
 
-            // Even a request that changes nothing waits for a commit, because an undetected newer
-            // controller may have changed the state.
+            // Even a request that changes nothing gets its reply only after a commit. The commit
+            // proves that no newer controller has been elected and changed the metadata in the
+            // meantime.
             replies.push((ticket, change.topic, op_count > 0));
             draft.extend(ops);
         }
@@ -344,7 +352,7 @@ impl Control {
     }
 
     /// Makes automatic repairs: elects leaders for leaderless partitions, maintains the internal
-    /// topic, and restores lost votes.
+    /// topic, and makes brokers voters again after their volumes were replaced.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
         self.reconcile_partitions(now, draft);
         self.reconcile_voters_and_level(now, draft);
@@ -371,8 +379,9 @@ impl Control {
         let settled = now >= leading.since + timing.settle
             || image.voters.keys().all(|id| image.is_alive(*id));
 
-        // Skip the scan if nothing has changed. This function runs after every heartbeat, and the
-        // rules below visit every partition.
+        // Skip the scan of the partitions if its inputs are the same as last time. The scan is
+        // expensive because it visits every partition, and this function runs after every
+        // heartbeat.
         let inputs = (leading.current.at, avoid, lost, settled);
         if draft.is_empty() && leading.scanned.as_ref() == Some(&inputs) {
             return;
@@ -387,8 +396,9 @@ impl Control {
         draft.extend(repairs);
         draft.extend(elect::by_setting(draft.image(), lost));
 
-        // These changes may replace running leaders, and then wait until those have paused. The
-        // scan must be repeated while any of them is pending.
+        // The following changes may replace a running leader. Such a change is postponed until that
+        // leader has paused publishes to the partition. `is_quiet` stays false while any change is
+        // pending, so that the partition scan runs again.
         let finished = moves::finish(draft.image(), avoid, rules);
         let mut is_quiet = finished.is_empty();
         draft.extend(leading.handovers.due(now, timing, draft.image(), finished));
@@ -406,7 +416,8 @@ impl Control {
         leading.scanned = (is_quiet && draft.is_empty()).then_some(inputs);
     }
 
-    /// Restores lost votes, and raises the feature level if a broker needs that.
+    /// Makes brokers voters again after their volumes were replaced. Also raises the cluster's
+    /// feature level if a broker has requested a higher level.
     fn reconcile_voters_and_level(&self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &self.election.role else {
             return;
@@ -444,8 +455,8 @@ impl Control {
         draft.extend(op.into_iter().collect());
     }
 
-    /// Starts a rebalance when the set of brokers changes, and starts its next moves once all
-    /// brokers have been healthy for a while.
+    /// Starts a rebalance when the set of brokers changes. Starts the next partition moves of a
+    /// running rebalance once all brokers have been healthy for a while.
     fn rebalance(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -481,7 +492,8 @@ impl Control {
         draft.extend(ops);
     }
 
-    /// Returns leaderships to their preferred replicas, once those have been healthy for a while.
+    /// Moves the leadership of partitions back to their preferred replicas, once the brokers of
+    /// those replicas have been healthy for a while.
     fn return_leaders(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;

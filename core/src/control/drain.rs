@@ -1,9 +1,9 @@
-//! Drains a broker. Its leaderships move first, and then its replicas, a few at a time and each as
-//! an ordinary move.
+//! Drains a broker. First the leadership of its partitions moves to other brokers. Then its
+//! replicas move, a few at a time, in the same way as in a manual reassignment.
 //!
 //! The draining flag is part of the broker's entry in the image, so it survives restarts. The
-//! remaining work is derived from the image, so a new controller continues where the previous one
-//! stopped.
+//! remaining work is derived from the image, so a new controller continues where the previous
+//! controller stopped.
 
 use super::Refusal;
 use super::change::{Change, candidate, changed, conflict, lead, size};
@@ -52,9 +52,10 @@ fn draining(image: &Image) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// Checks that the `rest` remaining live brokers are enough to hold a topic's replicas once the
-/// `leaving` brokers are drained. If they are not enough for an internal topic, returns the
-/// operation that lowers its replication factor.
+/// Checks that enough brokers remain for a topic's replicas after the `leaving` brokers are
+/// drained. `rest` is the number of live brokers that remain. If too few remain, this fails for a
+/// user's topic. For an internal topic, it returns the operation that lowers the replication factor
+/// instead.
 fn make_room(
     leaving: &BTreeSet<BrokerId>,
     id: TopicId,
@@ -197,9 +198,11 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
     ops
 }
 
-/// Replaces each leaving replica with one on the most suitable broker. A replica without a
-/// replacement is still removed if the remaining replicas satisfy the replication factor. An
-/// internal topic may shrink to one replica.
+/// Returns the operation that moves one partition's replicas off the draining brokers, each to the
+/// most suitable other broker.
+///
+/// If no other broker is available for a replica, the replica is still removed, provided that the
+/// remaining replicas satisfy the replication factor. An internal topic may shrink to one replica.
 fn move_one(
     load: &mut Load,
     leaving: &BTreeSet<BrokerId>,

@@ -9,10 +9,12 @@ use std::collections::BTreeSet;
 
 /// Returns the operations that elect new leaders for partitions of a topic.
 ///
-/// Without `unclean`, only ISR members are elected: `broker` if it is given, or else each
-/// partition's preferred replica if it is in sync. With `unclean`, only leaderless partitions are
-/// affected. Each gets a live replica that may lack acknowledged records. Those records are lost,
-/// and the new leader is then the only in-sync replica.
+/// Without `unclean`, only ISR members are elected. The new leader is `broker` if given, or else
+/// each partition's preferred replica if that replica is in sync.
+///
+/// With `unclean`, only leaderless partitions are affected. Each of them gets a live replica as its
+/// leader, which then is the only in-sync replica. Any acknowledged records that this replica lacks
+/// are lost.
 pub(super) fn elect(
     image: &Image,
     name: &TopicName,
@@ -60,8 +62,9 @@ pub(super) fn elect(
             ));
         }
     }
-    // Reject the request, because reporting success would suggest that the requested broker is now
-    // the leader. This can happen when the current leader has just failed and is not fenced yet.
+    // The request changed nothing, because another broker still leads a partition. Return an error,
+    // because success would suggest that the requested broker is now the leader. This case occurs
+    // when the current leader has just failed and is not fenced yet.
     if let Some((index, leader)) = led_by_other.filter(|_| ops.is_empty()) {
         return Err(conflict(format!(
             "broker {leader} still leads partition {index}, and an unclean election replaces no leader; if that \
@@ -121,8 +124,8 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
         .collect()
 }
 
-/// Removes dead brokers from the ISR, so that restarted replicas stop waiting to compare logs with
-/// them.
+/// Removes dead brokers from the ISR. A restarted replica compares its log with the logs of other
+/// ISR members before it leads, and would otherwise keep waiting for the dead members.
 fn abandon_dead_members(image: &Image, entry: &mut PartitionEntry) {
     entry.isr.retain(|id| image.is_alive(*id));
 }
@@ -138,8 +141,9 @@ fn survivor(
         return Ok(None);
     }
     let fit = |id: &&BrokerId| image.is_alive(**id) && broker.is_none_or(|broker| broker == **id);
-    // Avoid a replica that is being added, which may still be empty. A draining replica may lead
-    // until another replica has its records.
+    // Prefer an ISR member. Next, avoid a replica that is still being added, because it may be
+    // empty. Last, avoid a replica on a draining broker. Such a replica can still be chosen, and
+    // then leads until another replica has copied its records.
     let lacks = |id: &&BrokerId| {
         (
             !entry.isr.contains(id),

@@ -1,11 +1,13 @@
-//! Elects the controller with the Bully algorithm, constrained by the persisted promises of a
-//! majority.
+//! Elects the controller with the Bully algorithm (Garcia-Molina 1982). In addition to Bully's
+//! rules, a candidate needs the votes of a majority, and voters persist their votes.
 //!
-//! ELECTION also serves as a pre-vote: no broker claims an epoch while a majority is still in
-//! contact with a controller. Two clocks are kept separate. `lease` is set only by HEARTBEAT and
-//! ACCEPT, and shows whether a controller is alive. `timer` determines when to campaign next, and
-//! is reset by anything that postpones the campaign. With a single clock, healthy voters could keep
-//! telling each other forever that a controller is alive (KAFKA-17641). Source: Garcia-Molina 1982.
+//! The ELECTION message also serves as a pre-vote: no broker claims an epoch while a majority is
+//! still in contact with a controller.
+//!
+//! Each broker keeps two separate timestamps. `lease` is set only by HEARTBEAT and ACCEPT messages,
+//! and shows whether a controller is alive. `timer` determines when to start the next election, and
+//! is reset by anything that postpones that election. If one timestamp served both purposes, voters
+//! could keep reporting to each other forever that a dead controller is alive (KAFKA-17641).
 
 use super::Event;
 use super::image::Image;
@@ -16,8 +18,8 @@ use crate::ids::{At, BrokerId, ControllerEpoch, Start, StorageId, Voter};
 use crate::rules::Weakening;
 
 impl Control {
-    /// Returns whether this broker may create a cluster: its volume is empty, and it is on its own
-    /// list of founders.
+    /// Returns whether this broker may create a new cluster. That requires that its volume is
+    /// empty, and that its configured list of founders (initial voters) includes this broker.
     pub(super) fn may_found(&self) -> bool {
         let empty = self.hard.accepted.is_none() && self.hard.cluster_id.is_none();
         empty
@@ -27,7 +29,7 @@ impl Control {
                 .is_some_and(|list| list.contains(&self.me))
     }
 
-    /// Returns whether this broker may claim an epoch at all.
+    /// Returns whether this broker is eligible to be a candidate for controller.
     pub(super) fn may_stand(&self) -> bool {
         self.stop.is_none() && (self.is_voter() || self.may_found())
     }
@@ -69,15 +71,15 @@ impl Control {
             .sum()
     }
 
-    /// Returns the election timeout. Voters with failed or slow storage wait longer, so that the
-    /// others go first.
+    /// Returns how long this broker waits before it starts an election. A voter with failed or slow
+    /// storage waits longer, so that a healthy voter starts the election first.
     pub(super) fn election_wait(&self) -> Mono {
         let weak = if self.is_fit() { 0 } else { self.timing.elect };
         self.timing.elect + self.timing.rank * self.higher() + weak
     }
 
-    /// Sets the first election timeout of a new process: zero for founders and sole voters, and
-    /// short for others.
+    /// Sets how long a newly started broker waits before its first election. The wait is zero if
+    /// the broker may create a new cluster or is the only voter. Otherwise the wait is short.
     pub(super) fn first_wait(&mut self, now: Mono) {
         self.election.timer = now;
         let alone = self.rivals().is_empty();
@@ -135,8 +137,8 @@ impl Control {
             }
             Role::Probing(_) => self.end_probe(now),
             Role::Yielding { to, until } if now >= *until => {
-                // A broker with a higher id that responds but cannot win must not block the
-                // election.
+                // This broker yielded to a broker with a higher id, which has not won in time. Skip
+                // that broker for a while, so that it cannot block the election.
                 let to = *to;
                 self.election.skip.insert(to, now + self.timing.skip);
                 self.probe(now);
@@ -176,7 +178,8 @@ impl Control {
         }
     }
 
-    /// Becomes a follower, and does not campaign for at least `wait`. Never changes the lease.
+    /// Makes this broker a follower, and postpones its next election by at least `wait`. Does not
+    /// change `lease`, the time at which it last heard from a controller.
     pub(super) fn withdraw(&mut self, now: Mono, wait: Mono) {
         if matches!(self.election.role, Role::Leading(_)) {
             self.resign("another epoch began");
@@ -215,7 +218,8 @@ impl Control {
         }
     }
 
-    /// Returns whether the current epoch is not promised to any other candidate.
+    /// Returns whether this broker may vote for `candidate` in the current epoch. It may if it has
+    /// not voted yet, or has voted for this same candidate.
     pub(super) fn promised_to(&self, candidate: Voter) -> bool {
         let any_volume = self.config.rules.without(Weakening::PromiseNamesBroker);
         self.hard
@@ -231,9 +235,9 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker's volume is at least as new as `known`, which is the last start
-    /// that another broker has recorded for that volume. If not, the volume was restored from an
-    /// older copy.
+    /// Returns `false` if this broker's volume was restored from an older copy. `known` is the last
+    /// start of a process on this volume that another broker has recorded. An older copy is
+    /// recognized because the current start is not a successor of `known`.
     pub(super) fn is_whole(&self, known: Option<Start>) -> bool {
         known.is_none_or(|known| self.start().follows(known))
             || self.config.rules.without(Weakening::OldCopyTrusted)
@@ -251,9 +255,10 @@ impl Control {
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Promises `epoch` to the controller `from`. That epoch is either higher than this broker's,
-    /// or is the current epoch and `from` is its only legitimate controller. Returns whether the
-    /// promise is new and must be persisted.
+    /// Records `from` as the controller that this broker accepts in `epoch`. The caller ensures
+    /// that `epoch` is higher than this broker's epoch, or that it is the current epoch and `from`
+    /// is its only legitimate controller. Returns whether the durable state changed and must be
+    /// persisted.
     pub(super) fn adopt_epoch(&mut self, from: Voter, epoch: ControllerEpoch) -> bool {
         self.see_epoch(epoch);
         let news = epoch > self.hard.epoch

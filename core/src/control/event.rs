@@ -1,4 +1,5 @@
-//! The events of a broker's control plane: its own elections, and the differences between images.
+//! The events that a broker's control plane reports. They describe the broker's own part in
+//! elections, and the changes between consecutive metadata images.
 
 use super::image::{
     BrokerEntry, BrokerState, Image, PartitionEntry, RebalanceState, TopicConfig, TopicEntry,
@@ -40,7 +41,8 @@ pub enum Event {
         /// Whether the broker returned with a different volume, and therefore left every ISR.
         volume_replaced: bool,
     },
-    /// A broker runs on an older copy of its volume. It has left every ISR and no longer votes.
+    /// A broker restarted on an older copy of its volume. The broker has been removed from every
+    /// ISR and no longer votes.
     BrokerRolledBack { broker: BrokerId },
     /// A broker was fenced because it timed out or is stopping.
     BrokerFenced { broker: BrokerId },
@@ -95,8 +97,8 @@ pub enum Event {
         joined: Vec<BrokerId>,
         /// The replicas that left the ISR.
         left: Vec<BrokerId>,
-        /// The cause for the last replica listed in `left`. If `left` is empty, the cause for the
-        /// replicas in `joined`.
+        /// Why the ISR changed. If replicas left, this is the reason why the last replica in `left`
+        /// did. Otherwise it is the reason why the replicas in `joined` joined.
         cause: IsrCause,
     },
     /// A partition's replicas changed, or are about to.
@@ -161,7 +163,8 @@ pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
                 partitions: entry.partitions.len(),
                 replication_factor: entry.config.replication_factor,
             }),
-            // Topics that no operation touched are shared by both images.
+            // Skip unchanged topics. Both images share the same allocation for a topic that no
+            // operation changed, so the cheap pointer comparison is usually enough.
             Some(before) if Arc::ptr_eq(before, entry) || before == entry => {}
             Some(before) => topic_events((old, new), *id, (before, entry), &mut events),
         }

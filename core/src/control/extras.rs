@@ -1,6 +1,9 @@
-//! The part of a topic's change that brokers send to the controller beside its [`TopicPatch`]: what
-//! only Kafka clients can request, and three settings that 0.3.0 expects here. A new setting belongs
-//! in the patch, not here.
+//! Additional options of a topic change, which brokers send to the controller together with the
+//! [`TopicPatch`].
+//!
+//! The options cover requests that only Kafka clients can make. They also include three topic
+//! settings, because brokers of release 0.3.0 expect those settings here. Add any new setting to
+//! the patch, not here.
 
 use super::Refusal;
 use super::change::invalid;
@@ -45,7 +48,8 @@ fn given<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<u64>
 }
 
 impl Extras {
-    /// Moves the settings out of a request that brokers of 0.3.0 accept only as extras.
+    /// Removes `partitioner`, `dedup_window_ms` and `kafka_settings` from `settings`, and returns
+    /// them as `Extras`. Brokers of release 0.3.0 accept these three settings only in that form.
     pub(crate) fn from_settings(settings: &mut TopicPatch) -> Self {
         let edits = std::mem::take(&mut settings.kafka_settings)
             .into_iter()
@@ -126,7 +130,8 @@ impl Change {
         }
     }
 
-    /// Adds the extras of a Kafka request to a change of a topic that has none.
+    /// Attaches the additional options of a Kafka request to a topic change. Panics if the change
+    /// already has additional options.
     #[must_use]
     pub fn with(mut self, added: Extras) -> Self {
         if let Self::Topic { extras, .. } = &mut self {

@@ -79,7 +79,8 @@ pub(super) fn config(replication_factor: u32, min_isr: u32) -> TopicConfig {
     TopicConfig::with_copies(replication_factor, min_isr)
 }
 
-/// A topic whose every partition has these replicas, all in sync, the first one leading.
+/// Returns the operation that adds a topic with one partition. The partition has the given
+/// replicas, all of them in sync, and the first replica is the leader.
 pub(super) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
     let replicas: Vec<_> = replicas.iter().map(|id| BrokerId(*id)).collect();
     let partition = PartitionEntry {

@@ -1,5 +1,5 @@
-//! Forgets a broker that was drained and stopped. If a broker with the same id starts later, it
-//! joins as a new broker, and none of the data on its volume is trusted.
+//! Removes a drained and stopped broker from the cluster metadata. If a broker with the same id
+//! starts later, it joins as a new broker, and none of the data on its volume is trusted.
 
 use super::Refusal;
 use super::change::{Change, conflict};
@@ -42,9 +42,10 @@ pub(super) fn forget(
             "broker {broker} is still running, and would join again; stop it first"
         )));
     }
-    // Only the broker's entry records that its volume was rolled back. If the entry were removed,
-    // the broker would become a voter again, although its volume has lost the election promises
-    // that it made.
+    // Do not remove an initial voter whose volume was restored from an older copy. Such a volume no
+    // longer records how the broker voted, so the broker must not vote with it. Only the
+    // `rolled_back` flag in the broker's entry prevents that. Without the entry, the broker would
+    // become a voter again.
     if entry.rolled_back && founders.contains(&broker) {
         return Err(conflict(format!(
             "broker {broker} is an initial voter whose volume was rolled back; start it once with an empty volume first"
@@ -58,8 +59,8 @@ pub(super) fn forget(
 }
 
 impl Control {
-    /// Stops sending to, and gossiping about, the brokers that an image has removed. A broker that
-    /// is still running is rediscovered when it sends a message.
+    /// Stops sending messages to the brokers that the new image no longer lists, and removes them
+    /// from gossip. If such a broker is still running, it is rediscovered when it sends a message.
     pub(super) fn drop_forgotten(&mut self, before: &Image, image: &Image) {
         for (id, entry) in before
             .brokers

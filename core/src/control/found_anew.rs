@@ -1,10 +1,12 @@
-//! Recovers a cluster after most voters have lost their volumes. A voter that kept its volume
-//! becomes the only voter.
+//! Recovers a cluster after a majority of its voters have lost their volumes. A voter that kept its
+//! volume becomes the only voter.
 //!
-//! This code cannot prove that the other voters' volumes, and the election promises stored on them,
-//! are really gone. The administrator asserts that by requesting the recovery, and the code checks
-//! only what it can observe. All other brokers then join like brokers with new volumes, and
-//! founders regain their votes one at a time.
+//! Recovery is safe only if the other voters' volumes, and the votes recorded on them, are really
+//! gone. This code cannot prove that. The administrator asserts it by requesting the recovery, and
+//! the code checks only what it can observe.
+//!
+//! After the recovery, all other brokers join as if they had new volumes. The configured initial
+//! voters then become voters again, one at a time.
 
 use super::image::Image;
 use super::machine::Control;
@@ -15,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The number of epochs and versions to skip. The lost brokers may have used some that this broker
-/// never saw.
+/// How far a recovery advances the epoch and version counters. The brokers that lost their volumes
+/// may have used values that this broker never saw, and those values must not be used again.
 const LEAP: u32 = 1 << 20;
 
 impl Control {
-    /// Makes this broker the only voter and the controller. The request is rejected if a majority
-    /// of the voters remains without the `lost` brokers, or if a `lost` broker is still running on
-    /// its volume.
+    /// Recovers the cluster by making this broker the only voter and the controller. `lost` lists
+    /// the brokers whose volumes are gone. The request is rejected if the voters outside `lost`
+    /// still form a majority, or if a broker in `lost` is still running on its volume.
     pub(super) fn found_anew(&mut self, now: Mono, ticket: Ticket, lost: &BTreeSet<BrokerId>) {
         let accepted = match self.last_of_its_kind(now, lost) {
             Ok(accepted) => accepted,
@@ -68,8 +70,9 @@ impl Control {
                 self.me
             )
         })?;
-        // Maps each running broker that uses a voter's volume to whether that volume was restored
-        // from an old copy. A broker on such a copy cannot vote.
+        // Collect the running brokers that still have the volume with which they became voters. The
+        // value is `true` if that volume was restored from an old copy, in which case the broker
+        // cannot vote.
         let seen = std::iter::once(&self.gossip.own).chain(self.gossip.lively(now, &self.timing));
         let running: BTreeMap<BrokerId, bool> = seen
             .filter(|entry| accepted.is_voter(entry.id, entry.storage_id))

@@ -1,5 +1,5 @@
-//! Spreads hints between brokers by push-pull anti-entropy. For each broker, the newest entry wins.
-//! Gossip decides nothing (D1).
+//! Gossip between brokers, using push-pull anti-entropy. Each broker has one entry, and a newer
+//! entry replaces an older one. Gossip provides only hints, and no decision is based on it (D1).
 
 use super::timing::Timing;
 use crate::Mono;
@@ -17,8 +17,9 @@ pub struct GossipEntry {
     pub boot: u64,
     /// The id of the broker's process.
     pub run_id: RunId,
-    /// Increases with every round. If a process sees a higher counter for its own broker id, it
-    /// raises its counter above that one.
+    /// The version of this entry, which increases with every gossip round. If a process receives an
+    /// entry with its own broker id and a higher counter, it raises its own counter above that
+    /// value.
     pub counter: u64,
     /// The base URL of the broker's client listener.
     pub api_base: String,
@@ -35,15 +36,16 @@ pub struct GossipEntry {
     /// Whether the broker's volume is below the free-space threshold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The founders that this broker is configured with. While it is the controller, it makes these
-    /// brokers voters again if they lose their vote. It is never `None` from release 0.3.0 on, so
-    /// its absence identifies an outdated broker.
+    /// The initial voters in this broker's configuration. When this broker is the controller, it
+    /// makes any of them a voter again that has lost its vote. Brokers of release 0.3.0 and later
+    /// always set this field, so `None` identifies an older broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<BrokerId>>,
 }
 
-/// One of the three messages of a round. The first has a digest, the response has entries and a
-/// digest, and the last has entries.
+/// One of the three messages of a gossip round. The first message carries the initiator's digest.
+/// The response carries the peer's digest and the entries that the initiator lacks. The last
+/// message carries the entries that the peer lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipMessage {
     /// Whether the receiver must respond with its own digest.
@@ -63,8 +65,9 @@ const LIVELY_ROUNDS: Mono = 5;
 pub(super) struct Gossip {
     pub(super) own: GossipEntry,
     others: BTreeMap<BrokerId, (GossipEntry, Mono)>,
-    /// The last volume and boot count of each forgotten broker. They are kept so that gossip from
-    /// peers with outdated metadata does not reintroduce the broker.
+    /// The last volume id and boot count of each broker that was removed from the metadata. Peers
+    /// with outdated metadata may still gossip about such a broker, and these values let this
+    /// broker ignore that gossip.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
     pub(super) next_round: Mono,
 }
@@ -80,14 +83,15 @@ impl Gossip {
         }
     }
 
-    /// Drops a broker's entry, and ignores gossip about it for this volume up to this boot count.
+    /// Removes a broker's gossip entry. Later gossip about that broker is ignored if it has the
+    /// volume `storage_id` and a boot count of at most `boot`.
     pub(super) fn forget(&mut self, id: BrokerId, storage_id: StorageId, boot: u64) {
         self.others.remove(&id);
         self.forgotten.insert(id, (storage_id, boot));
     }
 
-    /// Records a message from a broker, which proves that the broker is running even if it was
-    /// forgotten.
+    /// Records that a message arrived directly from a broker. That proves that the broker is
+    /// running, so gossip about it is accepted again even if it had been removed.
     pub(super) fn heard_from(&mut self, id: BrokerId) {
         self.forgotten.remove(&id);
     }
@@ -111,7 +115,7 @@ impl Gossip {
             .map(|(entry, _)| entry)
     }
 
-    /// Opens a round.
+    /// Starts a gossip round, and returns its first message.
     pub(super) fn open(&mut self, now: Mono, applied: At, timing: &Timing) -> GossipMessage {
         self.own.counter += 1;
         self.own.applied = applied;

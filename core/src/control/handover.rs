@@ -1,8 +1,8 @@
-//! Planned changes of a partition's leader. The leader first pauses: it stops accepting publishes
-//! and commits those in flight.
+//! Planned changes of a partition's leader. Before the change, the current leader pauses the
+//! partition: it stops accepting publishes and commits those in flight.
 //!
-//! Without the pause, a replaced leader could not report to waiting publishers whether their
-//! records were stored. After a pause, no publishers are waiting. Pauses are not persisted and no
+//! Without the pause, the replaced leader could not report to waiting producers whether their
+//! records were stored. After a pause, no producers are waiting. Pauses are not persisted and no
 //! safety rule depends on them, so a lost message only costs time.
 
 use super::image::{Image, Op};
@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 
-/// The pauses that the controller has requested.
+/// Tracks the controller's requests to partition leaders to pause publishes before a planned leader
+/// change.
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
     requested: BTreeMap<TopicPartition, Requested>,
@@ -27,7 +28,7 @@ pub(super) struct Handovers {
 struct Requested {
     leader_epoch: LeaderEpoch,
     at: Mono,
-    /// When a change last depended on this pause.
+    /// The last time at which a pending leader change needed this partition to be paused.
     needed_at: Mono,
     /// The leader has reported that no publish is in flight.
     idle: bool,
@@ -38,15 +39,16 @@ struct Requested {
 pub(super) enum Readiness {
     /// The operation interrupts no publish, or the interruption cannot be avoided.
     Ready,
-    /// The leader has not responded yet.
+    /// The operation must wait, for example because the current leader has not yet confirmed that
+    /// it has paused publishes.
     Waiting,
-    /// The leader did not commit its publishes in time.
+    /// The current leader did not finish committing its in-flight publishes in time.
     TimedOut,
 }
 
 impl Handovers {
-    /// Returns whether `op` may be proposed. If it replaces a live leader, the first call requests
-    /// a pause.
+    /// Returns whether `op` may be proposed now. If `op` replaces a live partition leader, the
+    /// first call queues a request for that leader to pause publishes.
     pub(super) fn prepare(
         &mut self,
         now: Mono,
@@ -102,8 +104,9 @@ impl Handovers {
         until.is_some_and(|until| now < *until)
     }
 
-    /// Returns the operations in `ops` that are ready or have timed out. Use it for changes that an
-    /// administrator requested, which a stuck leader must not block.
+    /// Returns the operations in `ops` that may be proposed now. An operation whose pause request
+    /// has timed out is included. Use this method for changes that an administrator requested,
+    /// because a stuck leader must not block those.
     pub(super) fn due(
         &mut self,
         now: Mono,
@@ -115,11 +118,12 @@ impl Handovers {
         ops
     }
 
-    /// Returns the new requests by leader, and forgets those whose pauses have expired.
+    /// Returns the pause requests that have not been sent yet, grouped by the leader that must
+    /// receive them. Also discards the requests whose pauses have expired.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
-        // Keep a request that is still needed, instead of letting it expire and sending it again.
-        // Otherwise a change that involves several partitions might never find them all paused at
-        // the same time.
+        // Keep an expired pause request if a pending change still needs it, instead of discarding
+        // it and sending a new request. Otherwise a change that involves several partitions might
+        // never find all of them paused at the same time.
         self.requested
             .retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
         self.postponed.retain(|_, until| now < *until);
@@ -130,7 +134,8 @@ impl Handovers {
     pub(super) fn paused(&mut self, pause: &Pause) {
         for (partition, leader_epoch) in &pause.partitions {
             if let Some(requested) = self.requested.get_mut(partition) {
-                // Ignore responses to earlier requests, because those pauses may have ended.
+                // Accept only the response to the current pause request. A pause that the leader
+                // began for an earlier request may already have ended.
                 requested.idle |=
                     (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
             }

@@ -1,9 +1,9 @@
 //! The metadata image, which holds everything that the cluster has agreed on, and the operations
 //! that change it.
 //!
-//! Operations carry results, not requests, so applying them is plain assignment. Two software
-//! versions therefore can't compute different images from the same operations. Images form a single
-//! hash chain (invariant M1).
+//! An operation contains the resulting values instead of the request that led to them, so applying
+//! an operation is plain assignment. Different software versions therefore compute the same image
+//! from the same operations. Images form a single hash chain (invariant M1).
 
 mod balancing;
 mod broker;
@@ -82,10 +82,11 @@ pub struct Image {
     /// The feature level. It is raised only by an explicit operation, once every registered broker
     /// supports the new level.
     pub feature_level: u16,
-    /// The voters and their volumes. A majority of them commits an image.
+    /// The voters and their volumes. An image is committed once a majority of the voters have
+    /// accepted it.
     #[serde(with = "by_broker")]
     pub voters: BTreeMap<BrokerId, StorageId>,
-    /// Every broker that has registered and was not forgotten.
+    /// Every broker that has registered and has not been removed by an administrator.
     #[serde(with = "by_broker")]
     pub brokers: BTreeMap<BrokerId, BrokerEntry>,
     /// The existing topics.
@@ -100,8 +101,8 @@ pub struct Image {
     /// [`crate::access::accounts::AccountKeys`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account_keys: Option<Arc<serde_json::Value>>,
-    /// Whether the cluster was created to require client authentication. This setting applies only
-    /// on brokers that are configured to follow the cluster's setting.
+    /// Whether the cluster was created with client authentication required. Each broker's own
+    /// configuration determines whether that broker follows this value or overrides it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub identity: bool,
     /// When a scheduled backup last succeeded, in milliseconds since 1970.
@@ -110,7 +111,7 @@ pub struct Image {
     /// The current or last rebalance.
     #[serde(default, skip_serializing_if = "Balancing::is_default")]
     pub balancing: Balancing,
-    /// The teams that share the cluster.
+    /// The tenants, which are the teams that share the cluster.
     #[serde(default, skip_serializing_if = "Tenants::is_unused")]
     pub tenants: Arc<Tenants>,
 }
@@ -220,8 +221,9 @@ impl Image {
         }
     }
 
-    /// Makes a new cluster require authentication. Older versions, which would admit every client,
-    /// can't join such a cluster.
+    /// Makes a new cluster require authentication. This also raises the feature level, so that
+    /// brokers of older releases cannot join. Those brokers would accept every client without
+    /// authentication.
     #[must_use]
     pub fn with_identity(self) -> Self {
         Self {
@@ -257,8 +259,9 @@ impl Image {
         next
     }
 
-    /// Returns the image of a cluster that continues with one voter in a new epoch. Counters whose
-    /// values must never be reused are advanced by `leap`.
+    /// Returns the image for recovering a cluster with `voter` as its only voter, in a new epoch.
+    /// The image version and each partition's epochs are advanced by `leap`, so that values that
+    /// lost brokers may have used are not used again.
     pub(crate) fn with_only_voter(&self, voter: Voter, epoch: ControllerEpoch, leap: u32) -> Self {
         let at = At {
             epoch,
@@ -271,8 +274,9 @@ impl Image {
             ..self.clone()
         };
         if let Some(entry) = next.brokers.get_mut(&voter.id) {
-            // Let this broker vote again even if its volume was rolled back. The election promises
-            // that the volume lost were for epochs that are now skipped.
+            // Let this broker vote again even if its volume was restored from an older copy. The
+            // volume may have lost the record of some votes, but those votes were for earlier
+            // epochs than the new one.
             entry.rolled_back = false;
         }
         for (partition, _, _) in self.partitions() {
@@ -397,7 +401,8 @@ impl Image {
         })
     }
 
-    /// Returns the brokers that may be given leaderships and replicas, by id.
+    /// Returns the active brokers in id order. Only active brokers may be assigned partition
+    /// leaderships and new replicas.
     pub fn live_brokers(&self) -> impl Iterator<Item = BrokerId> {
         self.brokers
             .iter()
@@ -468,9 +473,10 @@ impl Image {
         self.brokers.get(&id).filter(|entry| entry.run_id == run_id)
     }
 
-    /// Returns the partitions in which a broker should be in sync but is not. Partitions without a
-    /// live leader are excluded, because there is no leader to catch up with. Partitions that are
-    /// moving to the broker are excluded too, because other brokers hold them meanwhile.
+    /// Returns the partitions in which the broker `id` should be in sync but is not. Partitions
+    /// without a live leader are excluded, because there is no leader to catch up with. Partitions
+    /// that are still being moved to the broker are excluded too, because their old replicas keep
+    /// serving until the move finishes.
     pub fn behind(&self, id: BrokerId) -> impl Iterator<Item = (&TopicName, TopicPartition)> {
         let behind = move |entry: &PartitionEntry| {
             let mine = entry.replicas.contains(&id) && !entry.adding.contains(&id);
@@ -488,7 +494,8 @@ impl Image {
     }
 }
 
-/// One link of the hash chain (M1).
+/// Computes an image's hash from the previous image's hash, the new position and the change. This
+/// links the images into a hash chain (M1).
 fn chain(before: ImageHash, at: At, change: &[u8]) -> ImageHash {
     let mut sum = Sha256::new();
     sum.update(before.0);

@@ -1,10 +1,12 @@
-//! A topic's settings under Kafka's names.
+//! Maps a topic's configuration to and from Kafka's topic settings.
 //!
-//! Seven of these settings correspond to fields of [`TopicConfig`], and are called views of those
-//! fields. Only the fields have an effect. A view is also stored in [`TopicConfig::kafka_settings`]
-//! if its value could not be reconstructed from the fields alone. Examples are `retention.ms=-1`,
-//! and a retention limit that has no effect because of `cleanup.policy=compact`. All other settings
-//! exist only in that map.
+//! Seven Kafka settings correspond to fields of [`TopicConfig`]. These settings are called views.
+//! For a view, the broker's behavior depends only on the field.
+//!
+//! A view's value is also stored in the map [`TopicConfig::kafka_settings`] if the value could not
+//! be reconstructed from the fields alone. Examples are `retention.ms=-1`, and a retention limit
+//! that has no effect because of `cleanup.policy=compact`. Kafka settings that are not views exist
+//! only in that map.
 
 mod definitions;
 
@@ -32,8 +34,8 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 /// Kafka's default for [`MESSAGE_BYTES`].
 const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
-/// The settings that are views of fields. The policy is first, because the meaning of the retention
-/// depends on it.
+/// The Kafka settings that correspond to fields of `TopicConfig`. `cleanup.policy` must come first,
+/// because the meaning of the retention settings depends on it.
 const VIEWS: [&str; 7] = [
     POLICY,
     RETENTION_MS,
@@ -44,7 +46,7 @@ const VIEWS: [&str; 7] = [
     UNCLEAN,
 ];
 
-/// Valid values by name.
+/// A map from the names of Kafka settings to their validated values.
 type Values = BTreeMap<String, String>;
 
 /// A change of one setting.
@@ -134,8 +136,8 @@ fn number(values: &Values, name: &str) -> Option<i64> {
 
 /// Returns a copy of `config` in which exactly these Kafka settings are set.
 fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
-    // Kafka allows 0, but the fields require at least 1, so 0 becomes 1. A negative number means no
-    // limit.
+    // Reads a Kafka setting as an optional limit. Kafka allows 0, but the fields of `TopicConfig`
+    // require at least 1, so 0 becomes 1. A negative number means no limit.
     let limit = |name| {
         u64::try_from(number(&values, name)?)
             .ok()
@@ -148,7 +150,7 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
         compact: has_policy(&values, "compact"),
         retention_ms: limit(RETENTION_MS).filter(|_| deletes),
         retention_bytes: limit(RETENTION_BYTES).filter(|_| deletes),
-        // Like Kafka, require no more replicas than a partition has.
+        // Cap `min_isr` at the replication factor, as Kafka does.
         min_isr: min_isr.map_or(min_isr_default(factor), |min_isr| min_isr.min(factor)),
         max_record_bytes: limit(MESSAGE_BYTES).map(|bytes| record_limit(config, bytes)),
         compression: match values.get(COMPRESSION).map(String::as_str) {
@@ -165,8 +167,10 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     next
 }
 
-/// Converts a `max.message.bytes` value to `max_record_bytes`. Kafka's default is slightly above
-/// `RECORD_BYTES_MAX`, but setting it must not raise the limit.
+/// Converts a `max.message.bytes` value to `max_record_bytes`. Kafka's default value is slightly
+/// above `RECORD_BYTES_MAX`, this broker's default limit. Values up to Kafka's default are capped
+/// at `RECORD_BYTES_MAX`, so that explicitly setting Kafka's default does not raise the topic's
+/// limit.
 fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
     let is_raised =
         message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
@@ -292,8 +296,9 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
     }
 }
 
-/// Removes the entries of `kafka_settings` that correspond to fields. Returns whether the remaining
-/// configuration can be stored at a feature level below `Feature::TopicExtras`.
+/// Removes the entries of `kafka_settings` that correspond to fields of `TopicConfig`. Returns
+/// whether the remaining configuration can be stored in a cluster that does not have
+/// `Feature::TopicExtras` yet.
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
     config
         .kafka_settings

@@ -15,16 +15,17 @@ use crate::limits::GROUPS_TOPIC;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a broker delays its stop if the voters have no majority even with this broker, in
-/// milliseconds. Voters that are only restarting return within this time. Other voters may never
-/// return.
+/// How long a broker delays its stop if too few voters are up for a majority even while this broker
+/// runs, in milliseconds. Voters that are only restarting come back within this time. A voter that
+/// is down for longer may never come back, so the broker then stops anyway.
 const MAJORITY_WITHIN: Mono = 60_000;
 
 /// What a broker is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
-    /// The broker keeps running. This is assumed for versions that cannot report an intent.
+    /// The broker keeps running. This is also assumed for brokers of older releases, which cannot
+    /// report an intent.
     Stays,
     /// The broker is to be stopped, and is waiting until that is safe.
     Waits,
@@ -79,9 +80,9 @@ impl Image {
 }
 
 impl Leaving<'_> {
-    /// Returns whether the process should be stopped now. The broker waits only if waiting can
-    /// help. For example, a topic with one replica gains no other replica however long its broker
-    /// stays.
+    /// Returns whether this broker's process should be stopped now, or should wait. The advice is
+    /// to wait only if waiting can make the stop safer. For example, a topic with a single replica
+    /// does not delay the stop, because no other replica could take over.
     pub fn advice(&self, image: &Image) -> Advice {
         let others = image
             .brokers
@@ -114,8 +115,9 @@ impl Leaving<'_> {
     }
 
     /// Returns whether the broker `id` will keep running while this broker stops. If several
-    /// brokers are waiting to be stopped, the one with the highest id goes first, as in a rolling
-    /// update. A broker that is already stopping goes first regardless of its id.
+    /// brokers are waiting to be stopped, the broker with the highest id stops first, as in a
+    /// rolling update. A broker that has already been cleared to stop has priority regardless of
+    /// its id.
     fn stays(&self, image: &Image, id: BrokerId) -> bool {
         let stays = match self.standing(id) {
             Intent::Stays => true,
@@ -133,12 +135,14 @@ impl Leaving<'_> {
             .count()
     }
 
-    /// Returns the reason to wait if the voters would lose their majority and other voters could
-    /// return.
+    /// Returns a reason for this broker to delay its stop, if the remaining voters would not form a
+    /// majority and a missing voter could still come back.
     fn majority_missing(&self, image: &Image) -> Option<String> {
         let staying = self.voters_staying(image);
         let voters = image.voters.len();
-        // A broker is briefly not a voter while its vote moves to its new volume.
+        // Also wait for brokers that are about to become voters again. When a voter's volume is
+        // replaced, the broker is briefly removed from the voters before it is added with the new
+        // volume.
         let expected: BTreeSet<_> = image
             .voters
             .keys()
@@ -161,8 +165,8 @@ impl Leaving<'_> {
         })
     }
 
-    /// Returns the reason to wait if a partition would have too few in-sync replicas and other
-    /// replicas could return.
+    /// Returns a reason for this broker to delay its stop, if a partition would be left with too
+    /// few in-sync replicas and another replica could still catch up.
     fn replicas_missing(&self, image: &Image) -> Option<String> {
         image.partitions().find_map(|(at, topic, entry)| {
             let away = self.replicas_away(image, topic, entry)?;
@@ -185,8 +189,8 @@ impl Leaving<'_> {
         if !entry.isr.contains(&self.me) || left >= entry.floor(&topic.config) as usize {
             return None;
         }
-        // Do not wait for a replica on a full disk, because it cannot catch up. Replicas of
-        // `__groups` are the exception.
+        // Do not wait for a replica on a full disk, because it cannot catch up. Replicas of the
+        // internal `__groups` topic are the exception, because they can catch up even then.
         let stuck = |id: &BrokerId| {
             self.risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC
         };
@@ -199,8 +203,8 @@ impl Leaving<'_> {
     }
 }
 
-/// Returns whether a broker's vote counts: it is a voter, and is not known to have lost that
-/// volume.
+/// Returns whether a broker can vote: it is listed as a voter, and its volume is not known to have
+/// been replaced or rolled back.
 fn votes(image: &Image, id: BrokerId) -> bool {
     image.voters.contains_key(&id) && !image.lacks_vote(id)
 }
@@ -217,8 +221,9 @@ mod tests {
     use super::Intent::{Goes, Gone, Silent, Stays, Waits};
     use super::*;
 
-    /// Returns an image with `voters` voters and a topic on the first three. `isr` lists the
-    /// in-sync replicas, and `fenced` the brokers that are not alive.
+    /// Returns an image with `voters` brokers, all of them voters, and one topic that is replicated
+    /// on the first three brokers. `isr` lists the in-sync replicas, and `fenced` lists the brokers
+    /// that are not alive.
     fn cluster(voters: u32, isr: &[u32], fenced: &[u32]) -> Image {
         let replicas: Vec<u32> = (1..=voters.min(3)).collect();
         let min_isr = if voters < 3 { 1 } else { 2 };

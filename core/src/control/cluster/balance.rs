@@ -1,5 +1,5 @@
-//! Tests of planned leader changes: how fast leadership returns after a restart, when it does not,
-//! and the pause before a change.
+//! Tests of planned leader changes. They cover how fast leadership returns to a restarted broker,
+//! the cases in which it must not return, and the pausing of publishes before a change.
 
 use super::*;
 use crate::control::balance::GROUP_MAX;
@@ -31,7 +31,8 @@ impl Cluster {
         self.until(5_000, |cluster| cluster.image(3).is_alive(b(id)));
     }
 
-    /// Requests full ISRs, as leaders do once all their followers have caught up.
+    /// Simulates that all followers have caught up: each partition's leader requests an ISR that
+    /// contains all replicas.
     fn rejoin(&mut self) {
         self.run(10);
         let image = self.image(3).clone();
@@ -54,7 +55,7 @@ impl Cluster {
         self.run(10);
     }
 
-    /// Counts the partitions that their preferred replica does not lead.
+    /// Counts the partitions whose current leader is not their preferred replica.
     fn away(&self) -> usize {
         let is_away = |entry: &PartitionEntry| entry.leader != Some(entry.replicas[0]);
         self.image(3)

@@ -1,4 +1,5 @@
-//! Tests of when founders with empty volumes create a cluster, and when they wait.
+//! Tests of when founders (the initial voters) with empty volumes create a new cluster, and when
+//! they wait instead.
 
 use super::{Cluster, b};
 use crate::control::{BootstrapObstacle, Input};

@@ -1,12 +1,13 @@
-//! Tests clusters under random faults and election storms. There must be a single history, and no
-//! acknowledged change may be lost.
+//! Tests clusters under random faults and under bursts of elections. All brokers must agree on one
+//! sequence of committed metadata images, and no acknowledged change may be lost.
 
 use super::*;
 use crate::rules::{Rules, Weakening};
 use rand::SeedableRng;
 
 impl Cluster {
-    /// Disables rules in every running and future process.
+    /// Disables the given protocol rules on all brokers, including brokers that start later.
+    /// Running brokers are restarted for the change to take effect.
     fn weaken(&mut self, rules: &[Weakening]) {
         self.rules = Rules::all_but(rules);
         if !rules.is_empty() {
@@ -36,8 +37,8 @@ impl Cluster {
         }
     }
 
-    /// Injects one fault of an election storm: an instant restart, a link going down or up, or all
-    /// brokers losing the controller.
+    /// Injects one random fault that provokes elections: a broker restarts instantly, a link goes
+    /// down or comes back up, or all brokers lose contact with the controller.
     fn storm(&mut self, voters: u32) {
         let Some(faults) = &mut self.faults else {
             return;
@@ -103,8 +104,8 @@ impl Cluster {
 fn survives(seed: u64, voters: u32, storm: bool, weakened: &[Weakening]) -> usize {
     let founders: Vec<_> = (1..=voters).collect();
     let mut cluster = Cluster::ready(&founders);
-    // In a storm, disable the rules that make elections wait longer. They would make elections less
-    // frequent, and safety must not depend on them.
+    // If the test provokes frequent elections (`storm`), disable the rules that make elections wait
+    // longer. Those rules would reduce the number of elections, and safety must not depend on them.
     let waits: &[_] = if storm {
         &[Weakening::FixedTimeouts, Weakening::NoWaitForVoters]
     } else {

@@ -15,7 +15,8 @@ fn replace_volume(cluster: &mut Cluster, id: u32) {
     cluster.start(id);
 }
 
-/// Three voters, of which the first runs on a new volume and does not vote yet.
+/// Returns a cluster of three brokers in which broker 1 has restarted on a new, empty volume and
+/// has not regained its vote yet.
 fn refilled() -> Cluster {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
     replace_volume(&mut cluster, 1);
@@ -43,8 +44,8 @@ fn a_refilled_broker_awaits_its_vote_until_the_moment_that_it_has_it() {
 #[test]
 fn no_broker_awaits_a_vote_that_it_cannot_get() {
     let mut cluster = Cluster::ready(&[1]);
-    // Brokers 2 and 3 are listed as founders, but the controller does not know that because it has
-    // not been restarted since the list grew. Broker 4 is not a founder.
+    // Add brokers 2 and 3 to the configured list of founders (initial voters). The controller was
+    // started with the old list, so it will not make them voters. Broker 4 is on neither list.
     cluster.founders = Some(vec![b(1), b(2), b(3)]);
     [2, 3, 4].into_iter().for_each(|id| cluster.start(id));
     cluster.until(20_000, |cluster| cluster.all_registered(&[1, 2, 3, 4]));

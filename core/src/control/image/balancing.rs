@@ -1,12 +1,12 @@
-//! The rebalancing state in the image. A plan is stored in the partitions' entries, so a new
-//! controller continues the same plan.
+//! The state of rebalancing that is stored in the metadata image. The planned moves are stored in
+//! the partitions' entries, so a new controller continues the same plan.
 
 use super::Image;
 use crate::feature::Feature;
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
-/// The brokers that share the partitions, with their zones, sorted by id.
+/// The brokers across which a rebalance distributes partitions, each with its zone, sorted by id.
 pub type Members = Vec<(BrokerId, Option<String>)>;
 
 /// The cluster's current or last rebalance.
@@ -16,9 +16,9 @@ pub struct Balancing {
     pub automatic: bool,
     /// Whether the rebalance is running, or how it ended.
     pub state: RebalanceState,
-    /// The number of plans that the rebalance has adopted.
+    /// The number of times that this rebalance has computed and adopted a plan of partition moves.
     pub round: u32,
-    /// The brokers that the rebalance is for.
+    /// The brokers across which the rebalance distributes partitions.
     pub members: Members,
 }
 
@@ -67,9 +67,10 @@ impl Image {
         }
     }
 
-    /// Returns whether the feature level can be raised to `Feature::Rebalancing` immediately. This
-    /// requires that all brokers are alive and support that level, and that none was ever upgraded.
-    /// Raising the level would prevent the rollback of an upgrade.
+    /// Returns whether the cluster's feature level can be raised to `Feature::Rebalancing`
+    /// immediately. All brokers must be alive and support that level. In addition, no broker may
+    /// ever have been upgraded, because raising the level would make it impossible to roll that
+    /// upgrade back.
     pub fn can_reach_balance_level(&self) -> bool {
         self.brokers.iter().all(|(id, entry)| {
             self.is_alive(*id) && entry.was_never_upgraded() && entry.supports(Feature::Rebalancing)

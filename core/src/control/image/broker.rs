@@ -33,12 +33,13 @@ pub struct BrokerEntry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Whether the broker's volume was found to be restored from an older copy. Such a volume may
-    /// have lost election promises, so the broker never votes with it again.
+    /// no longer record how the broker voted in controller elections, so the broker never votes
+    /// with that volume again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// Whether the broker has been restarted, and all processes that have run on its volume
-    /// supported the same feature levels. Older controllers drop this field, which only delays
-    /// raising the feature level.
+    /// Whether the broker has been restarted without being upgraded: every process that has run on
+    /// its volume supported the same feature levels. Controllers of older releases drop this field.
+    /// The only effect of that is that the cluster's feature level is raised later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }
@@ -69,8 +70,8 @@ impl BrokerEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BrokerState {
-    /// Timed out, or just registered and not yet up to date. The broker leads no partition and
-    /// joins no ISR.
+    /// The broker has timed out, or has just registered and its metadata is not up to date yet. It
+    /// leads no partition and joins no ISR.
     Fenced,
     /// Alive and up to date.
     Active,

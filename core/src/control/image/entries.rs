@@ -17,8 +17,8 @@ pub struct PartitionEntry {
     pub removing: Vec<BrokerId>,
     /// Replicas that hold every committed record.
     pub isr: Vec<BrokerId>,
-    /// The broker that accepts writes. `None` while no in-sync replica is alive, or if all of them
-    /// were lost.
+    /// The broker that accepts writes. `None` while no in-sync replica is alive, or if all in-sync
+    /// replicas have lost their data.
     pub leader: Option<BrokerId>,
     /// Grows with every change of leader, and whenever the leader's process restarts (R4).
     pub leader_epoch: LeaderEpoch,
@@ -61,7 +61,8 @@ pub enum Placement {
     Planned(Vec<BrokerId>),
     /// The partition's replicas were chosen manually.
     Pinned,
-    /// Like `Pinned`, but leadership returns to this broker instead of the first replica.
+    /// The partition is pinned as with `Pinned`. In addition, this broker is the preferred leader,
+    /// instead of the first replica.
     Elected(BrokerId),
 }
 
@@ -90,7 +91,8 @@ impl PartitionEntry {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Returns the replica that leadership returns to.
+    /// Returns the preferred leader, which is the replica to which the controller moves leadership
+    /// back after a failover.
     pub fn preferred(&self) -> Option<BrokerId> {
         match self.placement {
             Placement::Elected(id)

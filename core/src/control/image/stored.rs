@@ -1,6 +1,8 @@
 //! The storage format of images. Each topic is stored separately, and the rest of the image is
-//! stored as one value, called the frame. This code is in `pubsub-core` because that crate is
-//! compiled with optimizations for tests too.
+//! stored as one value, called the frame.
+//!
+//! This code is in `pubsub-core` for speed: that crate is compiled with optimizations even in test
+//! builds.
 
 use super::{Image, TopicEntry, Topics};
 
@@ -10,8 +12,8 @@ impl Image {
     /// # Errors
     /// No error is expected, because an image is plain data.
     pub fn frame_to_json(&self) -> serde_json::Result<Vec<u8>> {
-        // List every field, so that adding one causes a compile error here. Only the topics are
-        // large.
+        // Destructure every field, so that adding a field to `Image` causes a compile error here.
+        // Cloning the other fields is cheap, because only the topics are large.
         let Self {
             cluster_id,
             at,

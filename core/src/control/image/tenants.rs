@@ -35,9 +35,10 @@ impl Tenants {
 
     /// Returns the tenant whose prefix a name starts with.
     pub fn of(&self, name: &str) -> Option<(&str, &Tenant)> {
-        // Only the last prefix that sorts at or before `name` can match. If `name` starts with a
-        // prefix, every string that sorts between the two also starts with that prefix, so no such
-        // string can be another tenant's prefix.
+        // Only one prefix needs to be checked: the last one that sorts at or before `name`. Suppose
+        // that `name` starts with a tenant's prefix. Any string that sorts between that prefix and
+        // `name` starts with the same prefix. Such a string cannot be another tenant's prefix,
+        // because no prefix starts with another.
         let mut before = self
             .names_by_prefix
             .range::<str, _>((Bound::Unbounded, Bound::Included(name)));

@@ -46,7 +46,8 @@ impl TopicEntry {
 #[derive(Clone, Debug, Default)]
 pub struct Topics {
     by_id: BTreeMap<TopicId, Arc<TopicEntry>>,
-    /// Shared between images as long as no topic is added or removed.
+    /// The topic ids by name. Consecutive images share this map as long as no topic is added or
+    /// removed.
     by_name: Arc<BTreeMap<TopicName, TopicId>>,
     bytes: usize,
 }
@@ -97,7 +98,9 @@ impl Topics {
         &'a self,
         prefix: &'a str,
     ) -> impl Iterator<Item = (TopicId, &'a Arc<TopicEntry>)> {
-        // A prefix such as `.` is not a valid name, so the search then starts at the first topic.
+        // Start the range at `prefix` if it is a valid topic name. Some prefixes, such as `.`, are
+        // not valid names. For those, start at the first topic and skip the names that sort before
+        // the prefix.
         let start = TopicName::try_from(prefix).map_or(Bound::Unbounded, Bound::Included);
         let from = self
             .by_name

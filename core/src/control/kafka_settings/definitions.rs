@@ -26,7 +26,7 @@ pub enum Kind {
 pub struct Definition {
     pub name: &'static str,
     pub kind: Kind,
-    /// The value that applies unless it is set.
+    /// The value that applies if a topic does not set this setting.
     pub default: &'static str,
     /// The name of the broker setting that holds the default; empty if there is none.
     pub broker_name: &'static str,
