@@ -38,11 +38,12 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// The maximum total size of the request bodies that are being read. The limit is needed because a
-/// signature can be verified only after the body has been read, so any client can use this memory.
+/// The maximum total size of the request bodies that are being read. A signature can be verified
+/// only after the whole body has been read. Without this limit, unauthenticated clients could
+/// therefore use any amount of memory.
 const UNVERIFIED_BYTES_MAX: usize = 2 * MESSAGES_BYTES_MAX;
-/// Bodies up to this length bypass the budget for unverified bodies, because heartbeats must get
-/// through.
+/// Request bodies up to this length do not count against `UNVERIFIED_BYTES_MAX`, so that heartbeats
+/// never have to wait for memory.
 const UNCHARGED_BYTES_MAX: usize = 64 << 10;
 
 /// The state that the listener's handlers share.
@@ -131,11 +132,13 @@ fn refuse(status: StatusCode, code: &'static str, detail: &str) -> Refusal {
     }
 }
 
-/// Rejects requests that are not signed with the cluster secret. A missing signature header is
-/// rejected before the body is read, and a wrong signature before the body is parsed.
+/// Rejects requests that are not signed with the cluster secret. A request without a signature
+/// header is rejected before its body is read. A request with a wrong signature is rejected before
+/// its body is parsed.
 ///
-/// The header is required even if the cluster has no secret. This keeps out web pages in a local
-/// browser, which can reach a loopback port but can't add a header unless the server allows it.
+/// The header is required even if the cluster has no secret. This blocks requests from web pages in
+/// a local browser. Such a page can reach a loopback port, but cannot add a header unless the
+/// server allows it.
 async fn authenticate(
     State((secret, budget)): State<(Option<Arc<PeerSecret>>, Arc<Semaphore>)>,
     request: Request,
@@ -344,15 +347,15 @@ async fn membership(
     Ok(axum::Json(local.map(|local| local.membership)).into_response())
 }
 
-/// Returns whether the cluster can do without this broker. The program that is about to stop this
-/// process calls it.
+/// Returns whether this broker can be stopped without harming the cluster. The program that is
+/// about to stop the broker process calls this route first.
 async fn leave(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: LeaveRequest = serde_json::from_slice(&body)?;
     Ok(axum::Json(peers.leave.ask(request).await).into_response())
 }
 
-/// Records another broker's notice that it is about to be stopped, and returns this broker's own
-/// intent.
+/// Records another broker's notice that it is about to be stopped. The response states whether this
+/// broker is also stopping, is waiting to stop, or will keep running.
 async fn leaving(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let notice: LeaveNotice = serde_json::from_slice(&body)?;
     check_recipient(&peers, notice.to, notice.cluster)?;
@@ -382,11 +385,12 @@ async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, R
 
 #[derive(Deserialize)]
 struct BatchLimit {
-    /// The size limit of the response. Without it, one batch is returned.
+    /// The size limit of the response, in bytes. If it is not set, one batch is returned.
     bytes: Option<usize>,
 }
 
-/// Returns batches from an offset, for another replica whose copy of them is corrupt.
+/// Returns this broker's batches from a given offset onward. Another replica requests them to
+/// repair its own corrupt copy.
 async fn batch(
     State(peers): State<Peers>,
     Query(limit): Query<BatchLimit>,

@@ -54,7 +54,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::watch;
 
-/// The one service of a process; cloning is cheap.
+/// The handle through which all broker operations are called. A process has exactly one service,
+/// and cloning the handle is cheap.
 #[derive(Clone)]
 pub(crate) struct Service(Arc<ServiceState>);
 
@@ -67,7 +68,7 @@ pub(crate) struct ServiceState {
     members: Members,
     /// A round-robin counter for choosing among equally good partitions and replicas.
     turns: AtomicU32,
-    /// A cache of pages that readers have only partly consumed.
+    /// A cache of record batches that readers have only partly consumed.
     pages: Pages,
     pub(crate) memory: Memory,
     quotas: quotas::Quotas,
@@ -142,7 +143,7 @@ impl Service {
         self.broker.stopping().await;
     }
 
-    /// Waits until tokens can be checked.
+    /// Waits until this broker has loaded the grants that it needs to check tokens.
     pub(crate) async fn await_grants(&self) {
         let mut status = self.broker.inner.control.status.clone();
         while !self.access.is_ready() && status.changed().await.is_ok() {}

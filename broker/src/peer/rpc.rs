@@ -106,7 +106,8 @@ impl PeerClient {
     /// Posts `body` to `base` + `path` and waits up to `timeout` for the whole response.
     ///
     /// # Errors
-    /// See [`PeerError`]. Only `Refused` and `BadAddress` are definite.
+    /// See [`PeerError`]. Only `Refused` and `BadAddress` guarantee that the peer did not receive
+    /// the request.
     ///
     /// # Cancel safety
     /// If the future is dropped, the peer may or may not have received the request.

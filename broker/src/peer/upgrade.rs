@@ -1,8 +1,9 @@
-//! Looks for running brokers of release 0.2.0 before this broker opens its volume. Opening migrates
-//! the volume, after which neither 0.2.0 nor 0.3.0 could use it without a downgrade.
+//! Checks whether any broker of the cluster still runs release 0.2.0. The check runs before this
+//! broker opens its volume, because opening migrates the volume to a newer format. After that
+//! migration, releases 0.2.0 and 0.3.0 cannot use the volume unless it is downgraded.
 //!
-//! A broker that does not respond is assumed to be stopped. If it is running after all, the control
-//! machine notices it later.
+//! A broker that does not respond is assumed to be stopped. If that broker is in fact running, the
+//! control state machine detects it later.
 
 use crate::peer::endpoints::{Endpoint, Endpoints};
 use crate::peer::link::{self, PROTOCOL};
@@ -16,7 +17,8 @@ use pubsub_core::wire::discovery::DiscoveryMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long discovery, and then the brokers, may each delay the start.
+/// The timeout for the request to the discovery service, and then for the requests to the other
+/// brokers. Each of these two steps can delay startup by this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a broker knows about its cluster before it has opened its volume.
@@ -34,7 +36,7 @@ impl UpgradeCheck<'_> {
     /// Asks every known broker which requests it supports.
     ///
     /// # Errors
-    /// The upgrade path, if one of them is outdated.
+    /// Fails if a broker runs an outdated release. The error message explains how to upgrade.
     pub(crate) async fn run(self) -> anyhow::Result<()> {
         let image = self
             .stored
@@ -68,15 +70,20 @@ impl UpgradeCheck<'_> {
         }
     }
 
-    /// Reads discovery's map without registering, so that a refused broker leaves no trace there.
+    /// Reads the list of brokers from the discovery service, without registering this broker. If
+    /// the upgrade check then prevents this broker from starting, no entry for it is left in the
+    /// discovery service.
     async fn discover(&self) -> Option<DiscoveryMap> {
         let url = self.discovery_url?;
         let response = self.peers.get(url, "/brokers", self.timeout()).await.ok()?;
         serde_json::from_slice(&response.body).ok()
     }
 
-    /// Opens a link and closes it again. Returns `id` if that broker has no typed requests. Another
-    /// broker or cluster that has taken over the address refuses the link.
+    /// Returns `id` if that broker runs an outdated release, which means that it does not support
+    /// `Kind::Rpc` requests. To find out, opens a link to the broker and closes it again.
+    ///
+    /// If the address now belongs to a different broker or cluster, the link is refused and the
+    /// result is `None`.
     async fn outdated(&self, id: BrokerId, endpoint: Endpoint) -> Option<BrokerId> {
         let cluster = self.stored.as_ref().and_then(|hard| hard.cluster_id);
         let path = link::path(self.me, id, cluster);

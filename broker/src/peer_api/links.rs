@@ -31,12 +31,13 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The maximum number of requests in progress on one link, and their total size. Further requests
-/// are rejected, and can be retried.
+/// The maximum number of requests in progress on one link, and the maximum total size of those
+/// requests in bytes. Requests beyond either limit are rejected, and the sender can retry them.
 const AT_WORK_MAX: usize = 16_384;
 const AT_WORK_BYTES_MAX: usize = 64 << 20;
-/// How long a forwarded append waits for an image that makes this broker the leader. The forwarding
-/// broker may have received that image earlier than this one.
+/// How long a forwarded append waits for new cluster metadata that makes this broker the
+/// partition's leader. The wait is needed because the forwarding broker may have received that
+/// metadata before this broker did.
 const IMAGE_WAIT: Duration = Duration::from_millis(150);
 /// The timeout for a link on which nothing arrives. The sender closes idle links itself, so a
 /// working link is never silent for this long.
@@ -64,8 +65,8 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    /// Moves the connection to `runtime` and serves it there. It must leave the peer listener's
-    /// thread, so that heartbeats do not wait behind records.
+    /// Moves the connection to `runtime` and serves it there. The connection must not stay on the
+    /// peer listener's thread, because transferring records on that thread would delay heartbeats.
     pub(crate) async fn move_to(
         self,
         runtime: tokio::runtime::Handle,

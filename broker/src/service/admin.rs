@@ -1,5 +1,6 @@
-//! Changes to the cluster's metadata. Any broker accepts them, the controller decides, and the
-//! response comes once the change is committed and known to the broker that accepted it.
+//! Changes to the cluster's metadata. Any broker accepts a change request and forwards it to the
+//! controller, which decides whether to apply it. The client gets its response once the change is
+//! committed and the accepting broker has received the updated metadata.
 
 mod commands;
 mod empty;
@@ -28,8 +29,9 @@ use tokio::time::Instant;
 /// The delay before another attempt to reach the controller.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a broker waits to become the controller when it receives forwarded changes. The
-/// forwarding broker already considers it the controller.
+/// How long a broker that is not the controller waits to become the controller when it receives
+/// forwarded changes. The wait is worthwhile because the forwarding broker already considers this
+/// broker to be the controller.
 const FORWARDED_WAIT: Duration = Duration::from_millis(1_000);
 
 /// How long a broker waits for the image that contains a committed change.
@@ -95,10 +97,12 @@ impl Service {
         control::check(&image, &command).map_err(|refused| refusal(&refused))
     }
 
-    /// Returns a topic that the caller is about to change. A missing grant is audited as `action`.
+    /// Returns a topic that the caller is about to change. If the caller lacks the required grant,
+    /// the denial is written to the audit log under the name `action`.
     ///
     /// # Errors
-    /// 401 or 403; 404, also for an internal topic; 503.
+    /// 401 or 403 if the caller is not authorized. 404 if the topic does not exist or is internal.
+    /// 503 if this broker cannot serve the request right now.
     pub(crate) async fn topic_to_manage(
         &self,
         cx: &Context,
@@ -135,7 +139,8 @@ impl Service {
             .map(|change| self.permit(cx, change))
             .collect();
 
-        // A check that could not be decided now fails the whole request, which can be retried.
+        // If the check of any change failed with a transient error, fail the whole request so that
+        // the client can retry it.
         let mut rejections = checked.iter().filter_map(|check| check.as_ref().err());
         if let Some(undecided) = rejections.find(|error| is_transient(error)) {
             return Err(undecided.clone());
@@ -148,8 +153,8 @@ impl Service {
             .map(|(change, _)| change.clone())
             .collect();
 
-        // Spawn a task, so that a client that disconnects cannot keep its change out of the audit
-        // log.
+        // Run the changes in a separate task, so that they are written to the audit log even if the
+        // client disconnects.
         let service = self.clone();
         let cx = cx.clone();
         let audit_entries: Vec<_> = changes.iter().map(audit_entry).collect();
@@ -174,7 +179,7 @@ impl Service {
         self.may_place(cx, change)
     }
 
-    /// Sends changes to the controller, and retries while there is none.
+    /// Sends changes to the controller. Retries while no controller is available.
     async fn route(
         &self,
         cx: &Context,
@@ -218,10 +223,12 @@ impl Service {
 
             let error = match attempt {
                 Ok(results) => match &results[..] {
-                    // If there is only one change, its failure is that of the whole attempt.
+                    // If the request has only one change, treat that change's error as the error of
+                    // the whole attempt, so that the retry logic below handles it.
                     [Err(error)] if may_be_applied || is_transient(error) => error.clone(),
                     _ => {
-                        // Wait for the image, so that the client's next request sees its change.
+                        // Wait until this broker has the updated metadata, so that the client's
+                        // next request sees the change.
                         let positions = results.iter().flatten().map(|applied| applied.at);
                         if let Some(newest) = positions.max() {
                             self.known_here(newest).await?;
@@ -239,7 +246,8 @@ impl Service {
         }
     }
 
-    /// Returns the feature that a change needs, or `None` if every cluster can store it.
+    /// Returns the feature that the cluster must have enabled before it can store a change, or
+    /// `None` if the change needs no such feature.
     fn required_feature(&self, change: &Change) -> Option<Feature> {
         let (name, change) = match change {
             Change::Topic { extras, .. } if !extras.is_empty() => {
@@ -279,9 +287,10 @@ impl Service {
             {
                 Some(Feature::LargeRecords)
             }
-            // `Feature::Rebalancing` lets the image record that a placement is manual. Request that level
-            // only if it can be reached immediately. Moving a replica is not worth waiting for the
-            // level, or losing the option to roll back an upgrade.
+            // With `Feature::Rebalancing`, the cluster metadata can record that replicas were
+            // placed manually. These changes also work without that feature, so request it only if
+            // it can be enabled immediately. Otherwise the change would have to wait for the
+            // feature, or enabling the feature would prevent the rollback of an upgrade.
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
@@ -308,7 +317,8 @@ impl Service {
         }
     }
 
-    /// Sends changes to the controller, with the principal so that it can authorize them again.
+    /// Sends changes to the controller. The request includes the caller's principal, so that the
+    /// controller can authorize the changes again.
     async fn forward(
         &self,
         cx: &Context,
@@ -316,8 +326,9 @@ impl Service {
         changes: &[Change],
         deadline: Instant,
     ) -> ServiceResult<Results> {
-        // Give the controller a slightly shorter timeout. Its error is more precise, and then
-        // arrives before this broker's own timeout expires.
+        // Give the controller a slightly shorter timeout than this broker uses. The controller's
+        // error is more precise than a local timeout, and the margin lets that error arrive in
+        // time.
         let timeout = deadline.saturating_duration_since(Instant::now());
         let margin = (timeout / 10).min(Duration::from_millis(200));
         let controller_timeout = timeout.saturating_sub(margin);
@@ -350,7 +361,8 @@ impl Service {
             commands.push(command(self, &image, change).await);
         }
 
-        // A change for which no command could be built fails alone.
+        // Propose only the commands that were built successfully. If building a command failed,
+        // only that change fails.
         let proposed: Vec<_> = commands.iter().flatten().cloned().collect();
         let can_repeat = proposed.iter().all(repeatable);
         let count = proposed.len();
@@ -362,7 +374,8 @@ impl Service {
             decided.unwrap_or_else(|_| vec![Err(Refusal::Unknown); count])
         };
 
-        // These two failures apply to the whole attempt, which the caller repeats.
+        // An unknown outcome and the loss of the controller role both affect the whole attempt, not
+        // just one change. Return them as errors that make the caller retry.
         let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
         if can_repeat && refusals().any(|refused| matches!(refused, Refusal::Unknown)) {
             *may_be_applied = true;
@@ -390,7 +403,8 @@ impl Service {
         Ok(results.collect())
     }
 
-    /// Waits until this broker has applied what was committed at `at`, and returns the image.
+    /// Waits until this broker's image (its copy of the cluster metadata) has reached version `at`,
+    /// and returns that image.
     ///
     /// # Errors
     /// `OUTCOME_UNKNOWN` if the image does not arrive in time.
@@ -404,8 +418,9 @@ impl Service {
     }
 }
 
-/// Returns one result for each change: why it failed its check, or else its result in `outcome`,
-/// which covers only the changes that passed.
+/// Returns one result for each change. A change that failed its check gets its error from
+/// `checked`. Every other change gets its result from `outcome`, which has entries only for the
+/// changes that passed their check.
 fn merge_results(checked: Vec<ServiceResult<()>>, outcome: &ServiceResult<Results>) -> Results {
     let mut routed = outcome.iter().flatten();
 
@@ -420,8 +435,8 @@ fn merge_results(checked: Vec<ServiceResult<()>>, outcome: &ServiceResult<Result
     results.collect()
 }
 
-/// Returns whether `change` is the one that created `topic`. Each request chooses a new id, so a
-/// topic that already existed has a different one.
+/// Returns whether `change` created `topic`. Each creation request generates a new topic id, so the
+/// ids differ if the topic existed before the request.
 fn creates_topic(change: &Change, topic: TopicId) -> bool {
     let Change::Topic { change, .. } = change else {
         return false;
@@ -525,8 +540,8 @@ fn is_transient(error: &ServiceError) -> bool {
         )
 }
 
-/// Returns the error of the last attempt, which is not definite if an earlier attempt may have
-/// applied the change.
+/// Returns the error to report after the last attempt. If an earlier attempt may have applied the
+/// change, the error is converted to `OUTCOME_UNKNOWN`.
 fn final_error(error: ServiceError, may_be_applied: bool) -> ServiceError {
     if may_be_applied {
         unknown(error)
@@ -535,8 +550,8 @@ fn final_error(error: ServiceError, may_be_applied: bool) -> ServiceError {
     }
 }
 
-/// Converts an error to `OUTCOME_UNKNOWN`, for use once an attempt may have applied the change. The
-/// failure of a later attempt does not undo an earlier one.
+/// Converts an error to `OUTCOME_UNKNOWN`. Use this once any attempt may have applied the change,
+/// because the failure of a later attempt does not undo that change.
 fn unknown(failed: ServiceError) -> ServiceError {
     if failed.code() == ProblemCode::OutcomeUnknown {
         return failed;

@@ -1,5 +1,6 @@
-//! The grants that each operation requires. Checks use the grants that this broker knows at that
-//! moment, and fail with 401 or 403, or with 503 while it cannot decide.
+//! Defines which grants each operation requires. Each check uses the grants that this broker knows
+//! at the time of the check. A check fails with 401 or 403 if the caller is not authorized, and
+//! with 503 if the broker cannot decide yet.
 
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
@@ -10,16 +11,16 @@ use pubsub_core::group::kafka::CONSUMER;
 use pubsub_core::group::transactions::Participants;
 use pubsub_core::ids::{GroupId, TopicId};
 
-/// The permission that a kind of request requires, as far as it can be checked from the topic and
-/// group names alone.
+/// The permission that a kind of request requires. It covers only what can be checked from the
+/// topic and group names, before the request body is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requires {
-    /// Not even a token.
+    /// The request needs no permission and no token.
     Nothing,
-    /// A valid token. The operation checks the rest.
+    /// The request needs a valid token. The operation itself checks any further permissions.
     Token,
     Publish,
-    /// Reading the topic, and using the group if there is one.
+    /// The request needs permission to read the topic, and to use the group if it names one.
     Consume,
     ManageTopic,
     Import,
@@ -33,8 +34,8 @@ pub(crate) enum Requires {
 }
 
 impl Context {
-    /// Rejects a request that its operation would deny, so that its body need not be read. This
-    /// does not replace the operation's own check.
+    /// Rejects a request early if the caller lacks the required permission, so that the request
+    /// body need not be read. The operation must still perform its own authorization check.
     ///
     /// # Errors
     /// 401, 403 or 503.
@@ -65,8 +66,8 @@ impl Context {
         }
     }
 
-    /// Requires `read` on a topic, and on the group if there is one. A request that waits calls
-    /// this before each delivery.
+    /// Requires the `read` permission on a topic, and on the group if one is given. A request that
+    /// waits for records calls this again before each delivery.
     pub(super) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
         self.require(Action::Read, What::Topic(topic))?;
         group.map_or(Ok(()), |group| {
@@ -93,8 +94,8 @@ impl Context {
         Ok(self.principal.may_see(topic)?)
     }
 
-    /// Requires `publish`, `read` or `manage` on a topic. `monitor` is not enough, because it must
-    /// never help to authorize a change.
+    /// Requires the `publish`, `read` or `manage` permission on a topic. This check is used to
+    /// authorize changes, so the read-only `monitor` permission is not enough.
     pub(super) fn may_use_topic(&self, topic: &str) -> ServiceResult<()> {
         self.may_describe_topic(topic)?;
         let holds = |action| self.principal.holds(action, What::Topic(topic));
@@ -114,7 +115,8 @@ impl Context {
         self.require(Action::Manage, What::Topic(topic))
     }
 
-    /// Requires `manage` as well as `publish`, because imports bypass the limits of a publish.
+    /// Requires both the `manage` and the `publish` permission on a topic. `publish` alone is not
+    /// enough, because imports bypass the limits that apply to ordinary publishes.
     pub(super) fn may_import(&self, topic: &str) -> ServiceResult<()> {
         self.may_manage_topic(topic)
             .and_then(|()| self.may_publish(topic))
@@ -167,7 +169,8 @@ impl Context {
         self.require(Action::Manage, What::Transaction(id))
     }
 
-    /// Requires the permission to see metrics, health and events, which name every topic.
+    /// Requires the permission to see metrics, health and events. The permission must cover all
+    /// topics, because this data reveals the name of every topic.
     pub(super) fn may_monitor(&self) -> ServiceResult<()> {
         Ok(self.principal.may_monitor(What::AllTopics)?)
     }

@@ -1,5 +1,5 @@
-//! Export and import for backups. The broker that the client reached authorizes a request and
-//! filters its response.
+//! Export and import for backups. The broker to which the client is connected authorizes each
+//! request, and removes the entries that the client may not see from the response.
 
 pub(crate) mod delayed;
 pub(crate) mod progress;
@@ -29,7 +29,8 @@ const FORWARD_WAIT: Duration = Duration::from_secs(25);
 /// acknowledged.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(2);
 
-/// Returns the change that records a successful backup at this broker's time.
+/// Returns the metadata change that records a successful backup, with this broker's current time as
+/// its timestamp.
 pub(crate) fn success() -> Change {
     Change::RecordBackup(crate::clock::trusted_ms())
 }
@@ -37,15 +38,15 @@ pub(crate) fn success() -> Change {
 /// Rejects an export that would be incomplete.
 async fn allow_export(service: &Service) -> ServiceResult<()> {
     service.image().await?;
-    // An unregistered broker's metadata may lack topics and grants, and the export would silently
-    // omit their entries.
+    // Until this broker has registered with the controller, its metadata may lack some topics and
+    // grants. The export would then silently omit the data of the affected topics.
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));
     }
     Ok(())
 }
 
-/// Returns the topic of an import.
+/// Checks that the caller may import into the topic `name`, and returns that topic.
 async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceResult<Topic> {
     cx.may_import(name)?;
     service.image().await?;
@@ -75,7 +76,8 @@ async fn internal_topic(service: &Service, name: &str) -> ServiceResult<Option<T
         .map(|(id, _)| id))
 }
 
-/// Returns the broker to forward a request to; `None` if this one leads the partition.
+/// Returns the partition's leader, to which the request must be forwarded. Returns `None` if this
+/// broker is the leader.
 async fn other_leader(
     service: &Service,
     partition: TopicPartition,
@@ -103,8 +105,9 @@ fn no_leader() -> ServiceError {
     unavailable("the partition has no leader right now, and nothing was done; try again")
 }
 
-/// Converts a definite not-leader error into an ordinary retryable error, because these routes work
-/// on every broker.
+/// Converts a `NotLeader` error into an ordinary retryable error, if the request is known to have
+/// had no effect. Backup requests can be sent to any broker, so the client does not need to find
+/// the leader.
 fn retriable(error: ServiceError) -> ServiceError {
     if error.code() == ProblemCode::NotLeader && error.0.ambiguous == Some(false) {
         no_leader()
@@ -121,9 +124,10 @@ fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<Rep
     })
 }
 
-/// Like [`local_view`], but first waits until all acknowledged records are readable. The wait has a
-/// timeout, because in a partition with too few replicas they never become readable, and that
-/// partition must still be exported.
+/// Like [`local_view`], but first waits until all acknowledged records are readable.
+///
+/// The wait has a timeout. If a partition has too few replicas, its newest records may never become
+/// readable, but the partition must still be exported.
 async fn settled_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
     if let Some(mut view) = service.broker.view(partition) {
         let acked_end = view.borrow().acked_end;

@@ -9,15 +9,15 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use pubsub_core::access::{Action, What};
 use serde::Serialize;
 
-/// The caller's permissions. The console hides all other controls, but each operation still does
-/// its own check.
+/// The caller's permissions. The console hides the controls that the caller may not use. This is
+/// only a convenience, because each operation still performs its own authorization check.
 #[derive(Serialize)]
 pub(crate) struct Permissions {
     /// The caller's name, or `None` if the caller is not signed in.
     subject: Option<String>,
     administer: bool,
     monitor: bool,
-    /// Whether the caller may create a topic under at least one name.
+    /// Whether there is at least one topic name that the caller is allowed to create.
     create: bool,
     /// The permissions on the topic or group that the request names.
     read: bool,
@@ -118,7 +118,8 @@ impl Service {
             .access()
             .who_logged_in(&provider.name, &token, cx.via)
             .await;
-        // Unlike `is_authenticated`, this also fails in `warn` mode.
+        // Fail if the token is not valid. `is_authenticated` is not used here, because it accepts
+        // invalid tokens when authentication is in `warn` mode, where rejections are only logged.
         principal.rights().transpose()?;
         Ok(Context {
             principal,

@@ -1,5 +1,5 @@
-//! Sends clients to other brokers while this one is cut off. [`pubsub_core::contact`] has the
-//! rules.
+//! Directs clients to other brokers while this broker is cut off from the cluster. The rules are
+//! defined in [`pubsub_core::contact`].
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -30,18 +30,20 @@ impl Service {
             .is_some_and(|it| !it.reachable.contains(&peer))
     }
 
-    /// Returns whether other brokers are known to serve without this one.
+    /// Returns whether this broker knows that the rest of the cluster is serving clients without
+    /// it.
     pub(crate) fn is_excluded(&self) -> bool {
         self.detached().is_some_and(|detached| detached.is_excluded)
     }
 
-    /// Returns whether a partition may have records or a leader that this broker does not know.
+    /// Returns whether this broker's view of a partition may be out of date, because the partition
+    /// may have newer records or a new leader.
     pub(crate) fn is_stale(&self, partition: TopicPartition) -> bool {
         self.broker.ends().is_stale(partition)
     }
 
-    /// Returns the leader to report to clients. A broker that may have been replaced does not
-    /// report itself.
+    /// Returns the partition leader to report to clients. Returns `None` if the metadata names this
+    /// broker as the leader, but this broker is cut off and another broker may have taken over.
     pub(crate) fn reported_leader(
         &self,
         partition: TopicPartition,
@@ -52,12 +54,13 @@ impl Service {
             .filter(|leader| *leader != self.id || !self.is_stale(partition))
     }
 
-    /// Checks that a client of these partitions may keep using this broker, which may be cut off.
+    /// Checks that a client of these partitions may keep using this broker. The check can fail only
+    /// while this broker is cut off from the cluster.
     ///
     /// # Errors
-    /// Fails with 503 if the client should use another broker. The connection is then closed once
-    /// its pending responses are sent, because a load balancer chooses a broker only for a new
-    /// connection.
+    /// Fails with 503 if the client should use another broker. The connection is then closed after
+    /// its pending responses have been sent. Closing forces the client to reconnect, which lets a
+    /// load balancer choose another broker.
     pub(crate) fn require_contact(
         &self,
         cx: &Context,
@@ -81,7 +84,8 @@ impl Service {
         Err(self.cut_off())
     }
 
-    /// Returns whether group members and workers should use another broker.
+    /// Returns whether this broker is cut off from the group coordinators, so that group members
+    /// and workers should use another broker.
     pub(crate) fn has_lost_coordinators(&self) -> bool {
         let Some(detached) = self.detached() else {
             return false;

@@ -9,14 +9,14 @@ use pubsub_core::wire::error::ProblemCode;
 
 /// The protocol of requests that another broker forwarded.
 pub(crate) const PEER: &str = "peer";
-/// The context of work that the brokers do for themselves.
+/// The context for internal work that a broker does on its own behalf, rather than for a client.
 pub(crate) static SYSTEM: Context = Context::new(Principal::System, "internal", None);
 
 /// Information about the caller, which is passed to every operation.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) principal: Principal,
-    /// For the audit log.
+    /// The name of the protocol that the request arrived on. It is written to the audit log.
     pub(crate) protocol: &'static str,
     pub(crate) via: Option<Via>,
     pub(crate) request_id: Option<String>,
@@ -30,8 +30,9 @@ pub(crate) struct Context {
 pub(crate) enum Routing {
     /// The request may be forwarded.
     Anywhere,
-    /// The request has already been forwarded once. The sender may include the topic's id, because
-    /// topic names can be reused.
+    /// The request has already been forwarded once, and must not be forwarded again. The forwarding
+    /// broker may include the topic's id, because the name could refer to a topic that was deleted
+    /// and recreated.
     Forwarded(Option<TopicId>),
 }
 
@@ -55,8 +56,8 @@ impl Context {
         self.routing != Routing::Anywhere
     }
 
-    /// Runs a change, and writes an audit line if the caller lacks the grant for it. A change that
-    /// passes authorization writes its own audit line.
+    /// Runs `change`, and writes an audit log entry if it fails because the caller lacks a grant.
+    /// If the caller is authorized, `change` is responsible for writing the audit log entry.
     pub(super) async fn audit_if_forbidden<T>(
         &self,
         action: &str,
@@ -70,8 +71,11 @@ impl Context {
         })
     }
 
-    /// Writes the audit line of a change or login, on the broker that the client connected to. It
-    /// includes only the error's code, because an error's message may quote the request.
+    /// Writes the audit log entry for a change or a login. Does nothing for a forwarded request,
+    /// because the broker that the client connected to writes the entry.
+    ///
+    /// The entry includes the error's code but not its message, because the message may quote the
+    /// request.
     pub(crate) fn audit(&self, action: &str, resource: &str, error: Option<&ServiceError>) {
         if self.protocol == PEER {
             return;

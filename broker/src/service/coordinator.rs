@@ -13,10 +13,10 @@ use pubsub_core::limits::{INSTANCE_BYTES_MAX, PUBLISH_TIMEOUT_MS_DEFAULT};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Reads `group_id` and `consumer_id`.
+/// Determines the kind of reader from a request's `group_id` and `consumer_id`.
 ///
 /// # Errors
-/// 400 for a group without a consumer.
+/// 400 if `group_id` is set without `consumer_id`.
 pub(crate) fn reader(
     group: Option<GroupId>,
     consumer: Option<&ConsumerId>,
@@ -89,11 +89,12 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
 }
 
 impl Service {
-    /// Sends a request to a coordinator, and retries until `until` while there is none.
+    /// Sends a request to a group's coordinator. While no coordinator is available, retries until
+    /// the deadline `until`.
     ///
     /// # Errors
-    /// The coordinator's error. It is marked as ambiguous if an earlier attempt had an unknown
-    /// outcome.
+    /// Returns the coordinator's error. The error is marked as ambiguous if an earlier attempt may
+    /// have been applied.
     pub(super) async fn group<R>(
         &self,
         mut request: Request<R>,
@@ -127,8 +128,9 @@ impl Service {
             };
             perhaps_done |= error == GroupError::Unknown;
 
-            // A commit that may have been applied can be retried. Mark it as a retry, because the
-            // consumer may have committed a later offset in the meantime.
+            // A commit can be retried even if the previous attempt may have been applied. Mark the
+            // request as a retry, so that the coordinator does not let it overwrite a later offset
+            // that the consumer has committed in the meantime.
             request.envelope.sent_again();
             let again = matches!(
                 (&error, &request.envelope),

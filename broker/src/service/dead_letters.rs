@@ -20,12 +20,12 @@ use tokio::time::Instant;
 /// How long the creation of a dead-letter topic may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handles a topic `name` that was not found. If it is the default dead-letter topic of an existing
-/// topic, creates it and returns it. This lets a worker wait on a dead-letter topic before the
-/// first record is dead-lettered.
+/// Handles the case that the topic `name` was not found. If `name` is the default dead-letter topic
+/// of an existing topic, this function creates and returns the dead-letter topic. A worker can
+/// therefore wait on a dead-letter topic before the first record is dead-lettered.
 ///
 /// # Errors
-/// Returns `missing` for any other name.
+/// Returns the error `missing` for any other name.
 pub(crate) async fn create_if_expected(
     service: &Service,
     name: &str,
@@ -45,11 +45,12 @@ pub(crate) async fn create_if_expected(
     }
 }
 
-/// Checks that a group's permanently failed records have a dead-letter topic to go to. Otherwise
-/// they would stay open forever.
+/// Checks that a dead-letter topic is available for a group's permanently failed records. Without a
+/// dead-letter topic, those records would stay unacknowledged forever.
 ///
 /// # Errors
-/// Fails if the default name would be too long and the group has not configured another topic.
+/// Fails if the name of the default dead-letter topic would be too long, and the group has not
+/// configured another topic.
 pub(crate) async fn require_destination(
     service: &Service,
     topic: &Topic,
@@ -121,13 +122,17 @@ pub(super) fn may_redirect(
     cx.may_consume(topic, Some(group))
 }
 
-/// Checks that a group's dead letters may be written now. `principal` is the caller that configured
-/// the dead-letter topic `named`.
+/// Checks that a group's dead letters may be written now. `named` is the configured dead-letter
+/// topic, if any, and `principal` is the caller that configured it.
 ///
-/// Writing to the default topic `<topic>.dead` needs no grant. Writing to any other topic needs the
-/// principal's grants. So does writing to a compacted default topic, because a dead letter would
-/// replace the record with the same key there. Settings that were stored by release 0.2.0, or while
-/// authentication was off, have no principal.
+/// Writing to the default topic `<topic>.dead` normally needs no grant. In two cases, `principal`
+/// must have the required grants:
+/// - The destination is not the default topic.
+/// - The default topic is compacted, so that a dead letter would replace an existing record with
+///   the same key.
+///
+/// `principal` is `None` if the settings were stored by release 0.2.0, or while authentication was
+/// off.
 pub(crate) fn authorize(
     service: &Service,
     topic: &TopicName,
@@ -184,8 +189,8 @@ fn is_compacted(service: &Service, name: &str) -> bool {
         .is_some_and(|(_, entry)| entry.config.compact)
 }
 
-/// Returns a queue's settings and counts, and why its dead letters are blocked; `None` if its topic
-/// is gone.
+/// Returns a queue's settings and counts. If dead letters cannot currently be written, the result
+/// includes the reason. Returns `None` if the queue's topic has been deleted.
 pub(super) fn work_status(
     service: &Service,
     image: &Image,

@@ -1,8 +1,9 @@
-//! Checks whether the idempotency key of a publish was used before, in any partition of its topic.
+//! Checks whether the idempotency key of a publish was used before, in any partition of the topic.
 //!
-//! The final decision whether to append is made by each partition's leader. This search runs before
-//! that, because the earlier request may have gone to other partitions. It may have had other
-//! record keys or a different delay setting, or have been sent before partitions were added.
+//! Each partition's leader makes the final decision whether to append. The topic-wide search in
+//! this module is needed first, because an earlier request with the same key may have gone to other
+//! partitions. That happens if the earlier request had different record keys or a different delay
+//! setting, or if partitions were added since.
 
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
@@ -20,33 +21,38 @@ use pubsub_core::peer::Request;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one broker may take to respond, before the search starts again with the newest
-/// metadata.
+/// The timeout for one broker's response to a key search. After a timeout, the search restarts with
+/// the newest metadata.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The result of one broker's search: the earlier use of the key, if any, and a metadata version.
-/// That version is the newest that the broker may have used to decide which of its replicas are in
-/// sync.
+/// The result of one broker's search for an idempotency key. The first element is the earlier use
+/// of the key, if any. The second is the newest metadata version that the broker may have used to
+/// decide which of its replicas are in sync.
 pub(super) type KeyReport = (Option<KeyUse>, At);
 
 /// The partitions to search for an earlier use of a key.
 #[derive(Clone, Copy)]
 struct SearchScope<'a> {
-    /// These must all be searched, because they may hold an earlier attempt of this same request.
+    /// The partitions that must all be searched, because they may hold an earlier attempt of the
+    /// same request.
     required: &'a [PartitionEntry],
-    /// These are searched only if they are online.
+    /// The partitions that are searched only if they are online.
     optional: &'a [PartitionEntry],
 }
 
 impl Service {
-    /// Claims an idempotency key, and returns the claim to attach to the request's batches.
-    /// `describe` adds the request's contents to its fingerprint.
+    /// Claims an idempotency key, and returns the claim to attach to the request's batches. The
+    /// callback `describe` must add the request's contents to the fingerprint that identifies the
+    /// request.
     ///
     /// # Errors
-    /// 401 or 403; 422 if the key was used for another request, or the cluster is below the feature
-    /// level; 503 if a partition that may hold the key cannot be searched. Nothing was published.
+    /// Nothing is published in any of these cases:
+    /// - 401 or 403 if the caller may not publish to the topic.
+    /// - 422 if the key was used for a different request, or the cluster does not support
+    ///   idempotency keys yet.
+    /// - 503 if a partition that may hold the key cannot be searched.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -70,8 +76,9 @@ impl Service {
             layout: topic.layout(),
         };
 
-        // A retry keeps the layout of the first attempt, so that its records go to the partitions
-        // that can recognize them as duplicates.
+        // If the key was used before, reuse the partition layout of that first attempt. The records
+        // of the retry then go to the same partitions as before, which can recognize them as
+        // duplicates.
         let earlier_use = self.find_key(topic, is_delayed, key, deadline).await?;
         let used = earlier_use.unwrap_or(this_use);
         if used.fingerprint != this_use.fingerprint {
@@ -117,9 +124,10 @@ impl Service {
                     .iter()
                     .all(|other| other.isr.contains(&leader))
             {
-                // No search is needed. The leader of the topic's only partition is an in-sync
-                // replica of every partition that could hold the key, so its own check on append is
-                // enough.
+                // No search is needed. The key can only be in the topic's single partition or in
+                // the internal delay topic, and this partition's leader holds an in-sync replica of
+                // all of those partitions. The leader's own duplicate check during the append is
+                // therefore enough.
                 return Ok(None);
             }
 
@@ -173,14 +181,16 @@ impl Service {
             .map(|id| self.key_report(id, key, image.at, deadline));
         let reports = join_all(requests).await;
 
-        // One broker that knows the key is enough, even if others have failed.
+        // If any broker found the key, that result is valid even if the requests to other brokers
+        // failed.
         if let Some(found) = reports.iter().flatten().find_map(|(found, _)| *found) {
             return Ok(Some(found));
         }
 
         for report in reports {
-            // If the broker used newer metadata, it may no longer be in sync for a partition that
-            // it was meant to search, so its empty result cannot be trusted.
+            // This broker did not find the key. That result can be trusted only if the broker used
+            // the same metadata version as this search. With newer metadata, it may no longer be an
+            // in-sync replica of a partition that it was supposed to search.
             let (_, searched_at) = report?;
             if searched_at != image.at {
                 return Err(unavailable("the cluster's metadata is changing"));
@@ -205,7 +215,8 @@ impl Service {
         Box::pin(self.query_peer(broker, &Request::FindKey(key, at), timeout)).await
     }
 
-    /// Searches the in-sync replicas of this broker, once it has the metadata `at`.
+    /// Waits briefly until this broker has metadata version `at`, and then searches its in-sync
+    /// replicas for `key`.
     pub(super) async fn key_report_here(&self, key: KeyHash, at: At) -> ServiceResult<KeyReport> {
         if self.broker.image().is_none_or(|image| image.at < at) {
             let until = Instant::now() + RESPONSE_WAIT;

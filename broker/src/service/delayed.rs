@@ -30,18 +30,19 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 const CANCEL_ALL: &str = "topic.cancel_delayed";
-/// How long a query that failed without effect is retried. This is longer than a failover.
+/// How long to keep retrying a query that failed without changing anything. This duration is longer
+/// than a leader failover takes.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 /// The delay between attempts of a query.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The time limit for cancelling many records, which takes several commits. No new commit is
-/// started after it.
+/// The time limit for a cancellation. Cancelling many records takes several commits, and no new
+/// commit is started once this time has passed.
 const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
 /// One page of a topic's pending records.
 #[derive(Default)]
 pub(crate) struct PendingPage {
-    /// The number of all pending records.
+    /// The total number of pending records in the topic, including those on other pages.
     pub(crate) count: u64,
     pub(crate) publishes: Vec<PendingPublish>,
     pub(crate) next: Option<Cursor>,
@@ -68,7 +69,8 @@ impl PendingPublish {
 }
 
 impl Service {
-    /// Counts a topic's pending records, and returns up to `limit` of them from a position on.
+    /// Counts a topic's pending delayed records, and returns up to `limit` of them, starting at the
+    /// position `from`.
     ///
     /// # Errors
     /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic.
@@ -218,8 +220,8 @@ impl Service {
         let Topic { name, id, .. } = self.user_topic(cx, name).await?;
         let service = self.clone();
         let cx = cx.clone();
-        // Spawn a task, so that a client that disconnects cannot keep its cancellation out of the
-        // audit log.
+        // Run the cancellation in a separate task, so that it is written to the audit log even if
+        // the client disconnects.
         let task = tokio::spawn(async move {
             let result = service.cancel_matching(id, None).await;
             cx.audit(CANCEL_ALL, name.as_str(), result.as_ref().err());
@@ -250,8 +252,8 @@ impl Service {
         }
     }
 
-    /// Cancels records in one partition of the internal topic. Returns the number cancelled, and an
-    /// error if some may remain.
+    /// Cancels delayed records in one partition of the internal delay topic. Returns the number of
+    /// cancelled records. Also returns an error if some matching records may still be pending.
     async fn cancel_in(
         &self,
         source: TopicPartition,
@@ -288,8 +290,8 @@ impl Service {
         )
     }
 
-    /// Returns the partitions of the internal topic, in order; none if the controller confirms that
-    /// it does not exist.
+    /// Returns the partitions of the internal delay topic, in order. Returns an empty list if the
+    /// controller confirms that the delay topic does not exist.
     async fn delay_sources(&self) -> ServiceResult<Vec<TopicPartition>> {
         match self.topic(&SYSTEM, DELAY_TOPIC).await {
             Ok(topic) => (0..topic.partitions())
@@ -300,7 +302,8 @@ impl Service {
         }
     }
 
-    /// Sends a query to the leader of `source`, and retries while it fails without effect.
+    /// Sends a query to the leader of the partition `source`. Retries for up to `RETRY_WAIT` after
+    /// transient errors that changed nothing.
     async fn query_delayed<T: DeserializeOwned>(
         &self,
         source: TopicPartition,

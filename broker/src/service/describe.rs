@@ -57,8 +57,8 @@ impl Service {
         }
     }
 
-    /// Describes a topic. With `ends`, it also asks for the offsets of partitions that this broker
-    /// does not hold.
+    /// Describes a topic. If `ends` is set, also asks other brokers for the start and end offsets
+    /// of partitions that have no replica on this broker.
     ///
     /// # Errors
     /// 403 or 404.

@@ -10,8 +10,8 @@ use pubsub_core::ids::{BrokerId, InvalidName, Offset};
 use pubsub_core::partition::AppendError;
 use pubsub_core::wire::error::{Detail, FieldError, Problem, ProblemCode};
 
-/// The error of a failed request, ready to be sent as a response. It is boxed because its size
-/// would otherwise also enlarge every successful `Result`.
+/// The error of a failed request, ready to be sent as a response. The contents are boxed to keep
+/// `ServiceResult` small, because a `Result` is at least as large as its error type.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ServiceError(pub(crate) Box<Problem>);
@@ -66,8 +66,8 @@ impl ServiceError {
         self
     }
 
-    /// Marks the error as ambiguous regardless of its code: the request may have taken effect in an
-    /// earlier attempt, or in part.
+    /// Marks the error as ambiguous, regardless of its code. An ambiguous error means that the
+    /// request may have taken effect, either partly or in an earlier attempt.
     pub(crate) fn perhaps_done(mut self) -> Self {
         self.0.ambiguous = Some(true);
         self
@@ -91,8 +91,8 @@ impl ServiceError {
         matches!(&self.0.detail, Detail::Fields(fields) if fields.iter().any(|field| field.kind == "json_invalid"))
     }
 
-    /// Returns whether the only error is an unknown field whose name starts with `_`. Libraries add
-    /// such fields.
+    /// Returns whether the only validation error is an unknown field whose name starts with `_`.
+    /// Some client libraries add such fields to requests, so the broker ignores them.
     pub(crate) fn is_of_added_field(&self) -> bool {
         let Detail::Fields(fields) = &self.0.detail else {
             return false;
@@ -348,8 +348,8 @@ pub(crate) fn internal(
     )
 }
 
-/// Converts an error from reading the log. A corrupt batch is identified, because it may need an
-/// operator's attention.
+/// Converts an error from reading the log. If a batch is corrupt, the error identifies that batch,
+/// because an operator may need to take action.
 pub(crate) fn unreadable(error: &StoreError) -> ServiceError {
     let StoreError::Corrupt {
         partition,
@@ -377,7 +377,7 @@ impl From<Denied> for ServiceError {
     }
 }
 
-/// Returns the error for a write that another broker did not respond to.
+/// Returns the error for a write request that was sent to another broker and got no response.
 pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     match error {
         LinkError::Older => ServiceError::new(
@@ -399,7 +399,7 @@ pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     }
 }
 
-/// Returns the error for a read that another broker did not respond to.
+/// Returns the error for a read request that was sent to another broker and got no response.
 pub(crate) fn unanswered_read(to: BrokerId, error: LinkError) -> ServiceError {
     let what = if error == LinkError::NoAnswer {
         "no response from"

@@ -1,4 +1,4 @@
-//! Cluster events, as this broker saw them.
+//! Reads the cluster events that this broker has recorded.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -9,7 +9,8 @@ use pubsub_core::wire::admin::{ClusterEvent, EventList};
 /// The position at which a reader resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GoOn {
-    /// After the event with this number, on this broker and volume.
+    /// The reader resumes after the event with this number. Event numbers are valid only for this
+    /// broker and its current volume.
     Behind(u64),
     /// The position is unknown. The reader resumes with new events, and may have missed some.
     Unknown,
@@ -42,16 +43,19 @@ impl Service {
     }
 }
 
-/// Returns whether a reader that resumes after event `after` has missed events, or is at a position
-/// that does not exist.
+/// Returns whether a reader cannot resume after event number `after`. That is the case if the
+/// events that follow it have already been deleted, or if `after` is higher than the newest event
+/// number.
 fn missed(page: &EventPage, after: u64) -> bool {
     after != 0 && (after > page.newest || after + 1 < page.oldest)
 }
 
 impl Service {
     /// Returns the events after `from`, or the newest events if `from` is `None`. Also returns the
-    /// position from which to continue. If the reader has missed events, the list is empty and has
-    /// `reset` set, and the position is after the newest event.
+    /// position from which to continue.
+    ///
+    /// If the reader has missed events, the returned list is empty and its `reset` flag is set. The
+    /// returned position is then just after the newest event.
     ///
     /// # Errors
     /// 401 or 403; 500 if the events cannot be read.

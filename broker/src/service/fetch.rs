@@ -28,10 +28,12 @@ use std::time::Duration;
 
 /// How long a read keeps trying to find a replica that can serve it.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1_000);
-/// The allowance for network delay, on top of another broker's wait time.
+/// The extra time allowed for network delay in a request to another broker. It is added to the time
+/// that the other broker is asked to wait for records.
 const NETWORK_GRACE: Duration = Duration::from_millis(1_000);
-/// The allowance for reading records from a replica that has just responded. It is longer because
-/// the records may queue behind megabytes for other readers.
+/// The extra time allowed for reading records from a broker that has just responded to an earlier
+/// request. It is longer than `NETWORK_GRACE`, because the records may be queued behind megabytes
+/// of data for other readers.
 const TRANSFER_GRACE: Duration = Duration::from_millis(3_000);
 
 /// An offset more than this many records past the end is treated as a mistake, rather than as a
@@ -49,10 +51,12 @@ pub(crate) struct Cursor {
     pub(crate) from: Offset,
     /// The reader's committed offset, or −1 if there is none.
     pub(crate) committed: i64,
-    /// The approximate size limit for this partition. It never prevents reading the first batch.
+    /// The approximate maximum number of bytes to read from this partition. The first batch is read
+    /// even if it exceeds this limit.
     pub(crate) bytes_max: usize,
-    /// The leader epoch that an exact reader (one that gets batches as they are stored, such as a
-    /// Kafka client) expects. In any other epoch, the reader gets only watermarks.
+    /// The leader epoch that the reader expects. It applies only to readers that get batches
+    /// exactly as stored, such as Kafka clients. If the partition is in a different epoch, the
+    /// reader gets the watermarks but no records.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -81,31 +85,35 @@ pub(crate) struct Reading<'a> {
     pub(crate) topics: &'a [Topic],
     /// The preferred broker to read from, if it is a live replica.
     pub(crate) prefer: Option<BrokerId>,
-    /// A hash that spreads readers over replicas, and keeps each reader on the same one.
+    /// A hash of the reader's name, used to choose a replica. It spreads different readers over the
+    /// replicas, and keeps each reader on the same replica.
     pub(crate) sticky: u32,
     /// The caller. Its grants are checked again before each delivery.
     pub(crate) cx: &'a Context,
     /// The group on whose behalf the caller reads.
     pub(crate) group: Option<&'a GroupId>,
-    /// Whether a read that reaches the end of a follower's replica first asks the leader for its
-    /// end, so that the read includes records that were just acknowledged.
+    /// Whether the read must include records that were just acknowledged. If set, a follower asks
+    /// the leader for the latest high watermark before it serves a read that reaches the end of its
+    /// replica.
     pub(crate) newest: bool,
     /// Whether only the local replica may serve the read. As an exception, an `exact` read falls
     /// back to other replicas if the local one is corrupt.
     pub(crate) only_here: bool,
-    /// See [`Fetch::exact`]. The partitions are read in the order given.
+    /// Whether the reader gets batches exactly as they are stored, as Kafka clients do. If set, the
+    /// partitions are read in the order given. See [`Fetch::exact`].
     pub(crate) exact: bool,
     /// See [`Fetch::isolation`].
     pub(crate) isolation: Isolation,
     /// The maximum number of records in all pages together.
     pub(crate) records_max: u32,
-    /// The approximate size limit for all pages together. It never prevents reading the first
-    /// batch.
+    /// The approximate maximum number of bytes to read from all partitions together. The first
+    /// batch is read even if it exceeds this limit.
     pub(crate) bytes_max: usize,
     /// Whether the reader receives whole batches, so that no partial batch is left for its next
     /// request.
     pub(crate) whole_batches: bool,
-    /// How long to keep trying replicas, even after the wait for records has ended.
+    /// How long to keep retrying if no replica can serve the read. The retries may continue past
+    /// the reader's deadline for waiting for new records.
     pub(crate) retry_for: Duration,
 }
 
@@ -159,8 +167,8 @@ impl<'a> Reading<'a> {
         let is_readable_here = || service.has_readable(cursor.at, cursor.from, self.isolation);
 
         if self.exact && is_corrupt_here() && is_readable_here() {
-            // Fall back to other replicas, because a Kafka client would only keep retrying at this
-            // broker.
+            // The local replica is corrupt, so allow other replicas to serve the read. Returning an
+            // error would not help, because a Kafka client would keep retrying at this broker.
             return candidates(image, entry, me, Some(me), self.sticky);
         }
         if self.only_here {
@@ -193,8 +201,8 @@ impl Service {
             .fold(READ_BYTES, usize::max)
     }
 
-    /// Returns a cached page that contains `offset`, unless this broker knows that the log has
-    /// changed there.
+    /// Returns a cached page that contains `offset`. Returns `None` if there is no such page or it
+    /// may be outdated, because the leader epoch has changed or the record has been deleted.
     pub(crate) fn current_page(&self, at: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
         let page = self.pages.find(at, offset)?;
 
@@ -228,7 +236,8 @@ impl Service {
                 .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
         });
 
-        // A failed request fails each of its partitions, so that each can try its next replica.
+        // If the whole request failed, report the error for each of its partitions, so that each
+        // partition can be retried on another replica.
         decoded.unwrap_or_else(|error| {
             let indices = 0..partitions.len();
             indices.map(|index| (index, Err(error.clone()))).collect()
@@ -244,7 +253,8 @@ impl Service {
             NETWORK_GRACE
         };
 
-        // Large batches get time in proportion to their size.
+        // Scale the timeout with the largest batch size that the topics allow, because large
+        // batches take longer to transfer.
         let partitions = fetch.partitions.iter().map(|wanted| wanted.partition);
         let batch_bytes = self.read_bytes(partitions.filter(|_| reads_records));
         let size_factor = u32::try_from(batch_bytes / READ_BYTES).unwrap_or(1);
@@ -267,7 +277,8 @@ fn decode_fetched(
             Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
 
-        // The body holds the batches of all pages, in the order of their heads.
+        // `body` contains the batches of all pages, in the same order as `heads`. The next
+        // `head.bytes` bytes belong to this page.
         if head.bytes > body.len() {
             return None;
         }
@@ -288,8 +299,9 @@ pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     partition_of_key(name.as_bytes(), u32::MAX)
 }
 
-/// Returns the replicas that may serve a reader: the preferred one, then this broker, then the
-/// other in-sync replicas, rotated by `sticky`.
+/// Returns the replicas that may serve a reader, in this order: the preferred replica, this broker,
+/// and the other in-sync replicas. `sticky` selects which of the other in-sync replicas comes
+/// first.
 pub(crate) fn candidates(
     image: &Image,
     entry: &PartitionEntry,
@@ -339,8 +351,8 @@ pub(crate) fn is_beyond(offset: Offset, log_end: Offset) -> bool {
     offset > log_end.saturating_add(BEYOND)
 }
 
-/// Returns the error for an offset far past the end. If the offset looks like a timestamp, the
-/// message suggests that syntax.
+/// Returns the error for an offset that is far past the end of the log. If the offset looks like a
+/// timestamp, the message suggests the `timestamp:<ms>` syntax.
 pub(crate) fn beyond(
     topic: &TopicName,
     partition: u32,

@@ -210,8 +210,9 @@ async fn check_end(
 ) -> ServiceResult<()> {
     if let Some(view) = service.broker.view(tp) {
         let seen = view.borrow();
-        // A new leader's high watermark may be lower than what readers have already seen, but its
-        // log end never is.
+        // On the leader, compare with the log end instead of the high watermark. A new leader's
+        // high watermark may be lower than offsets that readers have already seen, but its log end
+        // is never lower.
         let known = if seen.role == Role::Leader {
             seen.log_end
         } else {
@@ -336,8 +337,9 @@ pub(crate) async fn describe(
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
     let deletion = async {
         cx.may_manage_group(group.as_str())?;
-        // Deleting a group resets its offsets in every topic. A group that is not found is deleted
-        // anyway, because it may hold state that its description omits.
+        // Deleting a group resets its offsets in every topic that it reads, so require the reset
+        // permission for each of those topics. If the group is reported as not found, send the
+        // deletion anyway, because the coordinator may hold state that a description does not show.
         match service.describe_group(group).await {
             Ok(description) => {
                 let image = service.image().await?;

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 impl Service {
-    /// Requests the level of a feature, and waits briefly for it. A new cluster reaches it immediately.
-    /// Returns whether the level is reached.
+    /// Asks the cluster to raise its feature level so that `feature` is enabled, and waits briefly
+    /// for that to happen. A newly created cluster raises the level immediately. Returns whether
+    /// the feature is enabled.
     pub(crate) async fn await_level(&self, feature: Feature, deadline: Instant) -> bool {
         if !self.reaches(feature) {
             let is_decided =

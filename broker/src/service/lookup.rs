@@ -1,7 +1,8 @@
-//! Looking up the newest record of a key in a compacted topic.
+//! Looks up the newest record of a key in a compacted topic.
 //!
-//! A key can be in any partition, so each leader is asked to locate its newest record of the key.
-//! Only the newest of those is then read, so no memory is reserved while waiting for the leaders.
+//! The key can be in any partition, so the lookup has two steps. First, each leader reports the
+//! location of its newest record with that key. Then only the newest of those records is read. No
+//! memory needs to be reserved during the first step.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -34,7 +35,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The result of a lookup.
 pub(crate) struct Found {
     pub(crate) partition: u32,
-    /// A plain batch that contains only the record.
+    /// An uncompressed batch that contains only the record that was found.
     pub(crate) batch: Batch,
     /// The memory for the response.
     pub(crate) lease: Lease,
@@ -76,7 +77,8 @@ impl Service {
             topic = self.compacted_topic(cx, name).await?;
         };
         cx.may_consume(name, None)?;
-        // A miss is charged like a record without a value, so that misses are rate-limited too.
+        // If the key was not found, charge the read quota for a record without a value, so that
+        // unsuccessful lookups are also rate-limited.
         let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
             found.batch.bytes().len() - HEADER_BYTES
         });
@@ -172,8 +174,8 @@ impl Service {
         Ok(found.map(|located| (located, leader)))
     }
 
-    /// Returns a key's newest record in partitions that are led here. The caller has authorized the
-    /// lookup.
+    /// Returns the location of a key's newest record in `partitions`, which this broker must lead.
+    /// The caller has already authorized the lookup.
     pub(super) async fn look_up_here(
         &self,
         topic: TopicId,
@@ -181,8 +183,8 @@ impl Service {
         partitions: &[u32],
         key: &Arc<[u8]>,
     ) -> ServiceResult<Option<Located>> {
-        // Reject the lookup if the requesting broker knows fewer partitions than this one, because
-        // it could miss the key's newest record.
+        // Reject the lookup if the topic has more partitions than the requesting broker knows of.
+        // That broker would not search the new partitions, and could miss the key's newest record.
         let known = Topic::of(&*self.image().await?, topic);
         if !known.is_some_and(|known| {
             known.entry.config.compact && known.partitions() <= partition_count
@@ -219,8 +221,9 @@ impl Service {
             let view = views.borrow();
             (view.leader_epoch, view.acked_end)
         };
-        // Confirm leadership, and wait for the high watermark to cover all acknowledged records. It
-        // can be lower on a leader that has been replaced, and at first on a new leader.
+        // Confirm that this broker is still the leader, and wait until the high watermark covers
+        // all acknowledged records. The high watermark can be too low on a former leader, and on a
+        // leader that has only just taken over.
         let is_complete = |view: &ReplicaView| {
             view.role == Role::Leader
                 && view.leader_epoch == epoch
@@ -261,8 +264,8 @@ impl Service {
             })
     }
 
-    /// Returns a record that [`Service::look_up_here`] found, as a plain batch. The caller has
-    /// reserved its memory.
+    /// Returns a record that [`Service::look_up_here`] found, as an uncompressed batch. The caller
+    /// has already reserved memory for the record.
     pub(super) async fn read_record_here(
         &self,
         at: TopicPartition,

@@ -1,5 +1,6 @@
-//! Kafka-style group members, which have a generation and learn of a new assignment through their
-//! heartbeat. These clients do their own retries.
+//! Group members that use Kafka's group protocols. Such a member has a generation number, and
+//! learns of a new assignment from a heartbeat response. Kafka clients retry failed requests
+//! themselves.
 
 mod admin;
 mod rebalance;
@@ -40,7 +41,7 @@ pub(crate) enum Refused {
     InvalidTransactionalId,
     #[error("another broker is the coordinator")]
     NotCoordinator,
-    /// The caller may not read a topic, or it does not exist.
+    /// The topic does not exist, or the caller may not read it.
     #[error("{0}")]
     Topic(ServiceError),
     #[error("the metadata of an offset has at most {OFFSET_METADATA_BYTES_MAX} bytes")]
@@ -54,9 +55,11 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    /// Converts `GroupError::Polls` into a request to rejoin. That error occurs when this broker
-    /// does not know a member of a group whose coordinator assigns the partitions. By rejoining,
-    /// the member keeps its partitions.
+    /// Converts `GroupError::Polls` into an error that makes the member rejoin.
+    ///
+    /// `GroupError::Polls` occurs if the coordinator assigns the group's partitions, but this
+    /// broker has no state for the member. Rejoining restores that state, and the member keeps its
+    /// partitions.
     pub(crate) fn rejoin_if_assigned_to(self) -> Self {
         match self {
             Self::Member(MemberError::Coordinator(GroupError::Polls)) => MemberError::Rejoin.into(),
@@ -122,19 +125,21 @@ impl Service {
         Ok(id.ok().and_then(|group| self.coordinator_of(group)))
     }
 
-    /// Returns whether coordinators understand Kafka's operations, profiles and annotations.
+    /// Returns whether the cluster has enabled `Feature::KafkaGroups`. With that feature, all
+    /// coordinators support Kafka's group operations, member profiles and offset metadata.
     pub(crate) fn has_kafka_groups(&self) -> bool {
         self.reaches(Feature::KafkaGroups)
     }
 
-    /// Like [`Service::has_kafka_groups`], but waits briefly for the feature level, which a new
-    /// cluster has yet to reach.
+    /// Like [`Service::has_kafka_groups`], but waits briefly for the feature to be enabled. The
+    /// wait is needed because a new cluster does not have the feature enabled yet.
     pub(crate) async fn await_kafka_groups(&self) -> bool {
         self.await_level(Feature::KafkaGroups, coordinator_deadline())
             .await
     }
 
-    /// Checks the permission to use a group, and sends the request that `request` builds for it.
+    /// Checks that the caller may use the group. Then builds a request with the `request` callback,
+    /// and sends it to the group's coordinator.
     async fn coordinate<R>(
         &self,
         cx: &Context,
@@ -244,8 +249,9 @@ impl Service {
                 generation,
             })
             .await?;
-        // In Kafka, the group's leader member notices when a subscribed topic is created. This
-        // group has no leader member, so the broker checks instead.
+        // Make the member rejoin if one of its subscribed topics has been created since it joined.
+        // In Apache Kafka, the member that leads the group detects this. Here the coordinator
+        // assigns the partitions and no member leads the group, so the broker must check.
         let has_appeared = missing
             .iter()
             .any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
@@ -256,7 +262,8 @@ impl Service {
         }
     }
 
-    /// Removes a member of any kind. Its name is its id or its instance id.
+    /// Removes a member from its group, whichever group protocol it uses. `member.name` is either
+    /// the member id or the group instance id.
     pub(crate) async fn leave(&self, cx: &Context, member: &Member) -> Result<(), Refused> {
         let id = member.authorized(cx)?;
         if self.has_kafka_groups() {
@@ -268,8 +275,9 @@ impl Service {
                 })
                 .await
             {
-                // If none of a member's topics exist, only this broker knows the member, so
-                // `UnknownMember` from the coordinator is not an error.
+                // If none of a member's subscribed topics exist, the member is known only to this
+                // broker and not to the coordinator. `UnknownMember` from the coordinator is
+                // therefore not an error here.
                 Ok(())
                 | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
                     if is_known_here => {}
@@ -337,7 +345,8 @@ impl Service {
             _ => vec![Err(GroupError::Unknown); results.len()],
         };
 
-        // Only the offsets that passed the checks above were sent.
+        // Only the offsets that passed the checks above were sent to the coordinator, so match its
+        // results to the entries that are still `Ok`.
         for (result, committed) in results
             .iter_mut()
             .filter(|result| result.is_ok())
@@ -349,8 +358,9 @@ impl Service {
     }
 }
 
-/// Returns a function that maps the error of a grant check to `refusal`. An undecided check becomes
-/// `Unavailable` instead, because clients give up after an authorization error.
+/// Returns a function that maps the error of an authorization check to `refusal`. If the broker
+/// could not complete the check yet, the function returns the retryable `Unavailable` instead,
+/// because clients give up after an authorization error.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
     |error| {
         if error.code() == ProblemCode::Unavailable {
@@ -367,8 +377,8 @@ pub(super) fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Ref
     GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)
 }
 
-/// Makes a member rejoin if it has lost the grant for one of its topics. It gets the authorization
-/// error when it rejoins.
+/// Returns an error that makes the member rejoin, if the member may no longer read one of its
+/// assigned topics. The member then gets the authorization error when it tries to rejoin.
 fn may_keep(cx: &Context, assignment: &Assignment) -> Result<(), Refused> {
     let mut topics = assignment.topics.iter();
     topics

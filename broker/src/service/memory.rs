@@ -20,8 +20,9 @@ use tokio::time::Instant;
 
 /// Interval between checks for stalled connections while readers are waiting for memory.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
-/// Maximum number of concurrent operations that copy dead letters or delayed records of topics that
-/// allow large records. Each operation needs several times the size of its records in memory.
+/// The maximum number of concurrent background operations that copy dead letters or delayed
+/// records. The limit applies only to topics that allow large records. Each operation needs several
+/// times as much memory as the records that it copies.
 const LARGE_COPIES_MAX: usize = 4;
 
 /// The memory budget. Clones share the same budget.
@@ -29,7 +30,8 @@ const LARGE_COPIES_MAX: usize = 4;
 pub(crate) struct Memory(Arc<Shared>);
 
 struct Shared {
-    /// One permit per byte, for each [`Share`].
+    /// One semaphore for each [`Share`] of the request memory budget. Each permit represents one
+    /// byte.
     requests: [Arc<Semaphore>; Share::ALL.len()],
     large_copies: Arc<Semaphore>,
     state: Mutex<State>,
@@ -51,8 +53,8 @@ struct State {
 pub(crate) struct RequestLease(Option<(Share, OwnedSemaphorePermit)>);
 
 impl Memory {
-    /// Creates an unused budget. `closed_connections` counts the stalled connections that it
-    /// closes.
+    /// Creates a memory budget with nothing reserved. `closed_connections` is the metric that
+    /// counts the stalled connections that are closed to free memory.
     pub(crate) fn new(closed_connections: Counter) -> Self {
         let requests = Share::ALL.map(|share| Arc::new(Semaphore::new(share.bytes())));
         Self(Arc::new(Shared {
@@ -64,7 +66,7 @@ impl Memory {
         }))
     }
 
-    /// Returns the bytes that requests hold.
+    /// Returns the number of bytes currently reserved for requests.
     pub(crate) fn request_bytes(&self) -> usize {
         Share::ALL
             .into_iter()
@@ -72,15 +74,16 @@ impl Memory {
             .sum()
     }
 
-    /// Returns the bytes that responses hold.
+    /// Returns the number of bytes currently reserved for responses.
     pub(crate) fn response_bytes(&self) -> usize {
         self.state().responses.used()
     }
 
-    /// Waits for the memory of a request whose length is known before it is read.
+    /// Waits until `length` bytes can be reserved for a request. It is used for requests whose
+    /// length is known before they are read.
     ///
     /// # Cancel safety
-    /// Safe, but the place in the queue is lost.
+    /// This method is cancel safe, but a cancelled call loses its place in the queue.
     pub(crate) async fn admit(&self, share: Share, length: u32) -> RequestLease {
         let permit = Arc::clone(self.share(share))
             .acquire_many_owned(length)
@@ -114,7 +117,7 @@ impl Memory {
     /// topic allows large records.
     ///
     /// # Cancel safety
-    /// Safe, but the place in the queue is lost.
+    /// This method is cancel safe, but a cancelled call loses its place in the queue.
     pub(crate) async fn admit_copy(&self, config: &TopicConfig) -> Option<OwnedSemaphorePermit> {
         if !config.allows_large_records() {
             return None;
@@ -122,14 +125,15 @@ impl Memory {
         Arc::clone(&self.0.large_copies).acquire_owned().await.ok()
     }
 
-    /// Reserves memory for one read of batches of up to `batch_bytes`. Returns the lease and the
-    /// size limit of the response, which is at most `wanted`.
+    /// Reserves memory for one read, in which a batch can have up to `batch_bytes` bytes. Returns
+    /// the lease and the size limit of the response, which is at most `wanted`. `connection` is
+    /// `None` for a request from another broker.
     ///
-    /// Returns `None` if no memory is available by `until`, or within [`READ_WAIT_MS`] if that is
-    /// later. `connection` is `None` for a request from another broker.
+    /// If no memory is available, waits until the deadline `until`, but for at least
+    /// [`READ_WAIT_MS`]. Returns `None` if that wait times out.
     ///
     /// # Cancel safety
-    /// Safe, but the place in the queue is lost.
+    /// This method is cancel safe, but a cancelled call loses its place in the queue.
     pub(crate) async fn reserve(
         &self,
         connection: Option<&Connection>,
@@ -190,7 +194,8 @@ impl Memory {
         }
     }
 
-    /// Closes stalled connections for as long as readers wait.
+    /// Periodically closes connections whose clients have stopped reading, in order to free their
+    /// memory. Returns once no reader is waiting for memory.
     async fn sweep(self) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
@@ -215,7 +220,8 @@ impl Memory {
         let mut state = self.state();
         change(&mut state, now);
         while let Some(id) = state.responses.admit(now) {
-            // A reader that has just stopped waiting releases the lease itself.
+            // Sending fails if the reader has just stopped waiting. That is harmless, because the
+            // reader releases its lease when it stops.
             let _ = state.waiters.remove(&id).map(|grant| grant.send(()));
         }
     }
@@ -247,8 +253,8 @@ pub(crate) fn no_memory() -> ServiceError {
     ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
-/// The memory of a response, released when dropped. The default, for a response without records,
-/// holds none.
+/// The memory reserved for a response. It is released when the lease is dropped. `Lease::default()`
+/// reserves nothing, and is used for responses without records.
 #[derive(Default)]
 pub(crate) struct Lease(Option<Held>);
 
@@ -274,10 +280,13 @@ impl Lease {
         if self.0.is_none() {
             return response.into();
         }
-        // Keep the spare capacity of a buffer that grew by doubling. glibc reuses blocks only up to
-        // the largest size that has been freed, so shrinking would make it map new pages for every
-        // response. Shrink only if the spare capacity is excessive, or if the buffer exceeds the
-        // memory reserved for a large record.
+        // Normally, do not shrink the buffer, although it may have spare capacity from growing by
+        // doubling. glibc reuses memory blocks only up to the largest size that has been freed so
+        // far. If buffers were shrunk before being freed, glibc would have to map new pages for
+        // every response.
+        //
+        // Shrink the buffer only if its spare capacity is excessive, or if it exceeds the memory
+        // that is reserved for a large record.
         let spare = response.capacity() - response.len();
         if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();
@@ -332,15 +341,16 @@ impl AsRef<[u8]> for Leased {
     }
 }
 
-/// A response that is being sent to a client. Taking a piece counts as progress, so a writer takes
-/// the next piece only after it has written the previous one.
+/// A response that is being sent to a client, as an iterator over its pieces. Each call to `next`
+/// is recorded as evidence that the client is still reading. A writer must therefore request the
+/// next piece only after it has written the previous piece.
 pub(crate) struct Pieces {
     rest: Bytes,
     lease: Option<Arc<Lease>>,
 }
 
 impl Pieces {
-    /// Returns the number of bytes that have not been taken yet.
+    /// Returns the number of bytes that the iterator has not yielded yet.
     pub(crate) fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -374,7 +384,8 @@ impl Iterator for Pieces {
     }
 }
 
-/// The memory of the responses that a link to another broker has not written yet.
+/// Accounts for the memory of the responses that are waiting to be written on a link to another
+/// broker.
 pub(crate) struct Backlog {
     memory: Memory,
     connection: Connection,

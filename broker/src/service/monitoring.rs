@@ -25,7 +25,8 @@ use utoipa::ToSchema;
 /// Maximum number of lagging groups that one broker reports, highest lag first.
 const LAGS_SHOWN_MAX: usize = 50;
 
-/// Maximum number of partitions with an open transaction that get their own metric series.
+/// The maximum number of partitions for which last stable offset metrics are exported. Only
+/// partitions with an open transaction have these metrics.
 const UNSTABLE_SHOWN_MAX: usize = 1_000;
 
 /// Timeout for another broker to report its load. It is short because users watch the load
@@ -35,7 +36,7 @@ const WITHIN: Duration = Duration::from_millis(700);
 /// Maximum number of groups whose leases are included in one response.
 const GROUPS_SHOWN_MAX: usize = 64;
 
-/// Timeout for querying groups while a scraper waits.
+/// The timeout for querying groups during a monitoring request.
 const GROUPS_WAIT: Duration = Duration::from_millis(500);
 
 /// A broker's load. Compute rates from the difference between two responses.
@@ -208,8 +209,9 @@ impl Monitor<'_> {
         metrics.text()
     }
 
-    /// Returns when each group's lease on a topic expires, in seconds since 1970, keyed by
-    /// `topic|group`. Groups that cannot be described before the timeout are omitted.
+    /// Returns the time at which each group's membership lease on a topic expires, in seconds since
+    /// the Unix epoch. The keys have the form `topic|group`. Groups that cannot be described before
+    /// the timeout are omitted.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
         let mut leases = BTreeMap::new();
@@ -403,8 +405,9 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
             continue;
         };
         let entry = image.partition(*at);
-        // Count only the ISR members that are alive. An ISR at its minimum size does not remove a
-        // member that is down, and writes then wait for that member.
+        // Count only the ISR members that are alive. Once the ISR has shrunk to its minimum size, a
+        // member stays in it even while that member is down. Writes then have to wait for that
+        // member.
         let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
         let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
         let led = in_sync.filter(|_| view.role == Role::Leader);
@@ -445,9 +448,9 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     }
 }
 
-/// Sets the last stable offset metrics for partitions that this broker leads and in which an open
-/// transaction blocks readers. If there are too many, those with the largest last stable offset lag
-/// are reported.
+/// Sets the last stable offset metrics. They cover the partitions that this broker leads and in
+/// which an open transaction blocks readers. If there are too many such partitions, only those
+/// whose last stable offset is furthest behind the high watermark are reported.
 fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
     let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();

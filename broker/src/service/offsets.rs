@@ -39,7 +39,8 @@ impl LeaderView {
         self.ends
     }
 
-    /// Returns the offset at which a Kafka consumer's reads end.
+    /// Returns the end of the offset range that a Kafka consumer may read at the given isolation
+    /// level.
     pub(crate) fn end(&self, isolation: Isolation) -> Offset {
         isolation.end(self.ends.high_watermark, self.last_stable)
     }
@@ -228,8 +229,8 @@ impl Service {
         })
     }
 
-    /// Searches by the timestamps that Kafka clients see. As in Kafka, it may find a marker or an
-    /// aborted record.
+    /// Searches for a record by timestamp, using the timestamps that Kafka clients see. As in
+    /// Apache Kafka, the result may be a transaction marker or an aborted record.
     ///
     /// # Errors
     /// 503 if the replica does not respond, 500 if it can't be read.
@@ -255,7 +256,8 @@ impl Service {
         self.query_peer(view.leader, &request, SEARCH_WITHIN).await
     }
 
-    /// As [`Service::search_time`], among offsets that this broker's replica has committed.
+    /// Like [`Service::search_time`], but searches the range `offsets` in this broker's replica.
+    /// Fails if the replica's high watermark is below the end of that range.
     pub(super) async fn search_time_here(
         &self,
         at: TopicPartition,
@@ -275,10 +277,11 @@ impl Service {
             .map_err(|error| unreadable(&error))
     }
 
-    /// Returns the leader epoch of a partition's first record, or the current one if it is empty.
+    /// Returns the leader epoch of a partition's first record. If the partition is empty, returns
+    /// the current leader epoch.
     ///
     /// # Errors
-    /// As [`Service::search_time`].
+    /// See [`Service::search_time`].
     pub(crate) async fn first_epoch(&self, view: &LeaderView) -> ServiceResult<LeaderEpoch> {
         let PartitionEnds {
             leader_epoch,
@@ -297,14 +300,16 @@ impl Service {
         Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
     }
 
-    /// Returns the newest leader epoch that is not above `epoch`, and the offset at which its
-    /// records end. Returns `None` for a future epoch.
+    /// Returns the newest leader epoch that is less than or equal to `epoch`, and the offset at
+    /// which that epoch's records end. Returns `None` if `epoch` is newer than the current leader
+    /// epoch.
     ///
-    /// If all records are newer, returns `epoch` and the log start, as Kafka does, because a client
-    /// that gets no epoch resets its offset and may skip records.
+    /// If all records in the log are from epochs after `epoch`, returns `epoch` and the log start,
+    /// as Kafka does. Returning `None` in that case would make the client reset its offset and
+    /// possibly skip records.
     ///
     /// # Errors
-    /// As [`Service::search_time`].
+    /// See [`Service::search_time`].
     pub(crate) async fn epoch_end(
         &self,
         view: &LeaderView,

@@ -17,10 +17,11 @@ use tokio::time::Instant;
 const CACHE_BYTES_MAX: usize = 32 << 20;
 /// Memory overhead of a cache entry in addition to its records, in bytes.
 const CACHE_ENTRY_BYTES: usize = 512;
-/// Minimum size of a cached batch, in bytes. A smaller batch is read again instead.
+/// The minimum size of a batch that is worth caching, in bytes. Smaller batches are read from the
+/// log again when they are needed.
 const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
-/// How long a page stays cached. This also bounds how long a deleted record can still reach a
-/// reader that had started reading its batch.
+/// How long a page stays cached. A reader that has started on a cached batch can still receive its
+/// records after they were deleted from the log, but for no longer than this.
 const CACHED_FOR: Duration = Duration::from_secs(30);
 
 /// Committed records of one partition. May be empty.
@@ -30,13 +31,14 @@ pub(crate) struct Page {
     /// The offset at which the page starts. It is the requested offset, or a later one if the
     /// offsets in between hold no records for this reader.
     pub(crate) from: Offset,
-    /// Whole batches; the first and last may have to be trimmed. An exact read returns them as
-    /// stored, in which case their records cannot be iterated.
+    /// The batches that contain the page's records. The first and last batch may also contain
+    /// records outside the page's range. If the read had `exact` set, the batches are in their
+    /// stored format, and their records cannot be iterated.
     pub(crate) batches: Vec<Batch>,
     /// The first retained offset.
     pub(crate) log_start: Offset,
-    /// The end of the records that this reader may read. Every protocol except Kafka's calls it the
-    /// high watermark.
+    /// The offset below which this reader may read. All protocols except Kafka report this value to
+    /// clients as the high watermark.
     pub(crate) readable_end: Offset,
     /// All transactions below this offset are committed or aborted.
     pub(crate) last_stable: Offset,
@@ -83,7 +85,7 @@ impl Page {
         }
     }
 
-    /// Describes the page for another broker.
+    /// Returns the page's metadata, without its batches, for sending to another broker.
     pub(crate) fn head(&self) -> PageHead {
         let Self {
             from,
@@ -140,7 +142,8 @@ impl Page {
         })
     }
 
-    /// Returns the bytes of the whole batches.
+    /// Returns the total size of the page's batches in bytes, including any records outside the
+    /// page's range.
     pub(crate) fn bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes().len()).sum()
     }
@@ -169,11 +172,11 @@ impl Page {
 
 /// A page with an index by offset, so that finding a record does not scan a batch of thousands.
 pub(crate) struct Indexed {
-    /// The offsets that the page covers. A record in this range that the page lacks is no longer in
-    /// the log.
+    /// The range of offsets that the page covers. If an offset in this range has no record in the
+    /// page, that record has been removed from the log.
     pub(crate) reach: Range<Offset>,
-    /// The leader epoch at the time of the read. After an unclean election, the same offsets hold
-    /// other records.
+    /// The leader epoch at the time of the read. It is used to detect an outdated page, because
+    /// after an unclean leader election the same offsets may hold different records.
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) read_at: Instant,
     batches: Vec<Batch>,
@@ -212,9 +215,9 @@ impl Indexed {
         Some(self.batches[index].record_at(start))
     }
 
-    /// Takes a page without batches, `empty`, and returns a copy that holds the cached batch
-    /// containing offset `empty.from`. Returns `None` if this cached page has no such batch or is
-    /// no longer valid.
+    /// Returns a copy of the page `empty`, filled with the cached batch that contains the offset
+    /// `empty.from`. `empty` must have watermarks but no batches. Returns `None` if this cached
+    /// page has no such batch, or is outdated.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
         let is_valid =
             self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
@@ -237,8 +240,8 @@ impl Indexed {
     }
 }
 
-/// The page cache. A page is evicted when a reader reaches its end, or otherwise in insertion
-/// order.
+/// The page cache. A page is evicted as soon as a reader reaches its end. Otherwise, the oldest
+/// pages are evicted first.
 #[derive(Default)]
 pub(crate) struct Pages(Mutex<Cache>);
 
@@ -247,7 +250,8 @@ type Key = (TopicPartition, Offset);
 
 #[derive(Default)]
 struct Cache {
-    /// Each page with its key in `order`.
+    /// The cached pages. Each page is stored with its insertion number, which is its key in
+    /// `order`.
     pages: BTreeMap<Key, (u64, Arc<Indexed>)>,
     order: BTreeMap<u64, Key>,
     last: u64,
@@ -267,7 +271,8 @@ impl Pages {
         let mut cache = self.0.lock().expect("no holder of this lock panics");
         let key = (place, page.reach.start);
         cache.remove(key);
-        // Evicts the page that ends where this one starts.
+        // `find` is called only for its side effect: it evicts the cached page that ends where the
+        // new page starts.
         cache.find(place, page.reach.start);
         cache.last += 1;
         cache.bytes += page.bytes();

@@ -13,10 +13,11 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 impl Service {
-    /// Sends a request, and returns the head and the body of its response.
+    /// Sends a request to another broker. Returns the response's decoded header and its raw body.
     ///
     /// # Errors
-    /// The other broker's error, or an error if it did not respond.
+    /// Returns the error that the other broker reported, or an error if that broker did not
+    /// respond.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome of a write unknown.

@@ -12,7 +12,7 @@ use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::error::ProblemCode;
 
 impl Service {
-    /// Returns the replication factor of a topic that is created without one.
+    /// Returns the replication factor that a new topic gets if the request does not specify one.
     pub(crate) fn default_replication_factor(&self) -> u32 {
         self.broker
             .image()
@@ -20,7 +20,8 @@ impl Service {
     }
 }
 
-/// Builds a change's command from the controller's image.
+/// Builds the controller command that carries out `change`. `image` is the controller's current
+/// cluster metadata.
 pub(super) async fn command(
     service: &Service,
     image: &Image,
@@ -89,7 +90,9 @@ async fn topic_command(
         }
     };
 
-    // `AlterTopic` and `DeleteTopic` check the owner themselves, and so return early.
+    // The commands `AlterTopic` and `DeleteTopic` include their own check of the topic's owner, so
+    // their arms return early. All other commands are wrapped in `Command::ForOwner` below, if the
+    // request names an owner.
     let wanted = match change {
         TopicChange::Create {
             request,
@@ -175,7 +178,8 @@ fn check_addition(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceR
         return Ok(());
     }
 
-    // In this API, the owner is the broker that leads partition 0.
+    // In the error messages of this API, "the owner" of a topic means the broker that leads
+    // partition 0.
     let first = entry.partitions.first();
     let role = if first.is_some_and(|first| first.leader == Some(broker)) {
         "the owner"

@@ -29,8 +29,9 @@ pub(super) async fn empty(
     let (id, entry) = image
         .topic_by_name(name)
         .ok_or_else(|| topic_not_found(name.as_str()))?;
-    // Check delayed records first. A record that becomes due in the meantime is appended to its
-    // partition before it stops counting as pending, so one of the two checks sees it.
+    // Check for delayed records before checking the partitions. A delayed record may become due
+    // between the two checks. It is appended to its partition before it stops counting as pending,
+    // so in this order at least one check sees the record.
     require_no_delayed(service, image, id, entry).await?;
     let leaders: BTreeSet<_> = entry
         .partitions
@@ -68,7 +69,8 @@ pub(super) async fn empty(
     join_all(whole).await.into_iter().collect()
 }
 
-/// Returns whether a leader confirms that its log has only markers and aborted records.
+/// Returns whether the leader confirms that its log contains only transaction markers and records
+/// of aborted transactions.
 async fn is_all_hidden(
     service: &Service,
     at: TopicPartition,

@@ -108,8 +108,9 @@ pub(crate) async fn import(
         .await
     {
         Ok(_) => {}
-        // Treat these errors as success. A producer's sequence numbers have no gaps, so if later
-        // records are stored, these records are too.
+        // Both errors below mean that this batch was already imported, so treat them as success.
+        // The log already contains this producer's sequence numbers up to the end of the batch or
+        // beyond, and a producer's sequence has no gaps.
         Err(error) if error.code() == ProblemCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => return Err(retriable(error).partition(to.partition)),

@@ -19,7 +19,8 @@ use pubsub_core::record::{Batch, ValueKind};
 use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 
-/// Returns one page of the progress that the caller may read.
+/// Returns one page of consumer progress (committed offsets and queue state). Entries that the
+/// caller may not read are omitted.
 pub(crate) async fn export(
     service: &Service,
     cx: &Context,
@@ -87,7 +88,8 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
     }))
 }
 
-/// Imports exported progress, which advances a group or consumer to that position.
+/// Imports one exported progress entry. This advances the entry's group or consumer to the exported
+/// position.
 pub(crate) async fn import(
     service: &Service,
     cx: &Context,

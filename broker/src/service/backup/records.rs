@@ -82,8 +82,9 @@ pub(crate) async fn export(
     Err(corrupt)
 }
 
-/// Returns a page of this broker's replica. Records of committed transactions become ordinary
-/// records. Aborted records and markers become gaps.
+/// Returns one page of export data from this broker's replica. Records of committed transactions
+/// are exported as ordinary records. Aborted records and transaction markers are omitted, which
+/// leaves gaps in the offsets.
 pub(crate) async fn page(
     service: &Service,
     partition: TopicPartition,
@@ -102,8 +103,8 @@ pub(crate) async fn page(
             .await;
         batches = read.map_err(|error| unreadable(&error))?;
     }
-    // Get the view after the read, so that it reflects everything that retention or compaction
-    // removed before then.
+    // Get the replica's state again after the read, so that its log start accounts for any records
+    // that retention or compaction removed in the meantime.
     let view = local_view(service, partition)?;
     let next = batches
         .last()
@@ -131,8 +132,8 @@ pub(crate) async fn page(
     ))
 }
 
-/// Appends exported batches to a log that ends at `from`. Returns the partition and its new log
-/// end.
+/// Appends exported batches to a partition. The partition's log must currently end at the first
+/// offset in `range`. Returns the partition number and the new log end.
 pub(crate) async fn import(
     service: &Service,
     cx: &Context,

@@ -1,5 +1,5 @@
-//! Serving authorized queries about delayed records, on the leader of a partition of their internal
-//! topic.
+//! Serves queries about delayed records. This code runs on the leader of a partition of the
+//! internal delay topic, and the queries are already authorized.
 
 use super::read::read;
 use crate::cluster::delayed::{Led, Question};
@@ -14,8 +14,8 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The timeout for the partition's task to accept a request. The same timeout then applies to its
-/// response.
+/// The timeout for sending a request to the task that schedules a partition's delayed records. The
+/// wait for the task's response has a second timeout of the same length.
 pub(super) const TASK_WAIT: Duration = Duration::from_secs(7);
 
 impl Service {
@@ -35,8 +35,8 @@ impl Service {
             .online_view(source)
             .filter(|view| view.role == Role::Leader);
         let led = (source, view.ok_or_else(no_leader)?.leader_epoch);
-        // Confirm leadership first, because a replaced leader lacks the records that the new leader
-        // has acknowledged.
+        // Confirm first that this broker is still the leader. If another broker has taken over, the
+        // local replica lacks the records that the new leader has acknowledged.
         if !self.broker.leads(source, led.1).await {
             return Err(no_leader());
         }
@@ -59,7 +59,8 @@ impl Service {
                     .await?;
                 let cancelled = result.ok_or_else(unconfirmed)?.map_err(|error| {
                     let mut error = append(&error, source.partition);
-                    // The partition belongs to the internal topic, not to the client's topic.
+                    // Remove the partition number from the error. It refers to the internal delay
+                    // topic, and the client would mistake it for a partition of its own topic.
                     error.0.partition = None;
                     error
                 })?;
@@ -101,8 +102,8 @@ impl Service {
         Ok(response)
     }
 
-    /// Sends a request to the partition's task. Returns `None` if the task received it but did not
-    /// respond.
+    /// Sends a request to the task that schedules the partition's delayed records. Returns `None`
+    /// if the task received the request but did not respond.
     async fn ask_task<T>(
         &self,
         led: Led,

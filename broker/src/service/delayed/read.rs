@@ -1,4 +1,4 @@
-//! Reading pending records from this broker's replica of the internal topic.
+//! Reads pending delayed records from this broker's replica of the internal delay topic.
 
 use crate::cluster::broker::Broker;
 use pubsub_core::delay::records::Waiting;
@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 /// The number of bytes to read at a time.
 pub(crate) const READ_BYTES: usize = 1 << 20;
-/// The maximum offset gap between two wanted records that are still read together.
+/// Two requested records are fetched with a single read if their offsets differ by at most this
+/// much.
 const HOLE_MAX: u64 = 16;
 
 /// Returns the pending publishes at `offsets`, in the same order. Returns `None` if any of them
@@ -21,8 +22,8 @@ pub(crate) async fn read(
     let mut found = BTreeMap::new();
     let mut sorted = offsets.to_vec();
     sorted.sort_unstable();
-    // Nearby offsets are read together as a run. `at` carries over from one run to the next, so
-    // that a batch that spans several runs is read only once.
+    // Group nearby offsets into runs, and read each run as one range. The read position `at` is
+    // kept between runs, so that a batch that spans several runs is read only once.
     let mut at = 0;
     for run in sorted.chunk_by(|one, next| next - one <= HOLE_MAX) {
         let end = run.last()? + 1;

@@ -1,4 +1,4 @@
-//! Reading for a client within its tenant's read rate.
+//! Applies the tenant's read rate quota to a client's reads.
 
 use super::rotation::{Filled, Memory, Slot};
 use super::{Cursor, Reading};
@@ -7,12 +7,15 @@ use pubsub_core::quota::Rate;
 use tokio::time::Instant;
 
 impl Reading<'_> {
-    /// Returns a page or an error for every cursor. Returns as soon as any cursor has records, or
-    /// at `until`, or when this broker stops. If the reader's tenant would still be over its read
-    /// quota at `until`, the reader gets 429. An `exact` reader gets only watermarks instead.
+    /// Returns a page or an error for every cursor. Returns as soon as any cursor has records, the
+    /// deadline `until` passes, or this broker stops.
     ///
-    /// If the reader receives whole batches, they are charged to the quota here. Otherwise the
-    /// caller must charge the records that fit into its response.
+    /// If the reader's tenant would still be over its read quota at `until`, every cursor gets a
+    /// 429 error. If `self.exact` is set, as for Kafka clients, the cursors get watermarks without
+    /// records instead of that error.
+    ///
+    /// If `self.whole_batches` is set, this method charges the batches to the quota. Otherwise the
+    /// caller must charge the records that it includes in its response.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.

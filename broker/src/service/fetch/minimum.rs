@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tokio::time::Instant;
 
-/// Offsets of several partitions.
+/// An offset range for each of several partitions.
 type Ranges = Vec<(TopicPartition, Range<Offset>)>;
 
 impl Reading<'_> {
@@ -46,7 +46,8 @@ impl Reading<'_> {
                     .count_bytes_at(replica, ranges, missing_bytes)
                     .await;
                 let Ok(bytes) = counted else {
-                    // Stop waiting. The read that follows reports the error if it also fails.
+                    // The bytes could not be counted, so stop waiting. The caller reads the records
+                    // next, and reports an error if that read also fails.
                     return;
                 };
 

@@ -31,8 +31,9 @@ impl Service {
     /// This method is cancel safe, because it changes nothing.
     pub(in crate::service) async fn fetch_here(&self, fetch: &Fetch) -> Fetched {
         if fetch.newest {
-            // A follower may learn the high watermark after the publisher does. Without asking the
-            // leader, a read could miss records that were just acknowledged.
+            // A publisher may get its acknowledgement before a follower learns the new high
+            // watermark. Ask the leader for the high watermark, so that the read does not miss
+            // records that were just acknowledged.
             let reaches_end = |wanted: &&FetchPartition| {
                 let end = wanted.from.saturating_add(fetch.records_max.into());
                 let view = self.broker.view(wanted.partition);
@@ -76,7 +77,8 @@ impl Service {
             }
             fetched.push((index, result));
 
-            // A request for watermarks reads nothing, and so always covers all its partitions.
+            // Stop early only after records have been read. A request for watermarks alone reads no
+            // records, so it always gets a result for every partition.
             let has_read = left.bytes < fetch.bytes_max;
             let is_full = left.records == 0 || left.bytes == 0;
             if has_read && (is_full || started.elapsed() > FILL_TIME_MAX) {
@@ -86,7 +88,8 @@ impl Service {
         fetched
     }
 
-    /// Returns whether the local replica has a batch for an exact reader at this offset.
+    /// Returns whether the local replica is online and has a committed batch at `offset` that is
+    /// visible at the given isolation level.
     pub(super) fn has_readable(
         &self,
         at: TopicPartition,
@@ -98,7 +101,8 @@ impl Service {
             .is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
     }
 
-    /// Waits until a partition has records or another leader, or this broker stops.
+    /// Waits until one of the partitions has new records, changes its leader epoch or goes offline.
+    /// Also returns when `fetch.wait_ms` has passed or this broker stops.
     async fn await_change(&self, fetch: &Fetch) {
         let changes = fetch.partitions.iter().map(async |wanted| {
             let Some(mut view) = self.broker.view(wanted.partition) else {
@@ -111,7 +115,8 @@ impl Service {
                 has_records || seen.role == Role::Offline || seen.leader_epoch != leader_epoch
             });
 
-            // An error means that the replica was removed, which is a change too.
+            // An error means that the replica was removed. That should also end the wait, so the
+            // error is ignored.
             let _ = changed.await;
         });
         let mut changes: FuturesUnordered<_> = changes.collect();
@@ -123,7 +128,7 @@ impl Service {
         }
     }
 
-    /// Returns a page without records.
+    /// Returns a page that contains the partition's watermarks but no records.
     async fn watermarks(&self, wanted: &FetchPartition, fetch: &Fetch) -> ServiceResult<Page> {
         let at = wanted.partition;
         let from = wanted.from;
@@ -151,8 +156,9 @@ impl Service {
         });
         let page = page.ok_or_else(|| nobody(at.partition))?;
 
-        // Confirm leadership before reporting that an offset is past the end. A replaced leader
-        // may be behind, and the reader would reset its offset.
+        // Confirm that this broker is still the leader before reporting that an offset is past the
+        // end of the log. A former leader may lack newer records, and its report would make the
+        // reader reset its offset unnecessarily.
         let is_past_end = fetch.exact && from > page.log_end;
         if is_past_end && !self.broker.leads(at, page.leader_epoch).await {
             return Err(nobody(at.partition));
@@ -168,8 +174,9 @@ impl Service {
         page: &mut Page,
         limit: Limit,
     ) -> ServiceResult<()> {
-        // A replica view knows the outcome of transactions only below its own readable end, so it
-        // must reach at least as far as the page.
+        // `view` is used to find out which transactions were aborted, and it has that information
+        // only for offsets below its own readable end. Its readable end must therefore be at least
+        // as high as the page's.
         let view = self
             .broker
             .online_view(at)
@@ -198,8 +205,8 @@ impl Service {
     ) -> Result<(), StoreError> {
         let store = &self.broker.inner.store;
 
-        // Each record has its own offset, so limiting the offset range to the number of records
-        // avoids reading more batches than the response can hold.
+        // The response holds at most `limit.records` records, and each record has its own offset.
+        // Read only that many offsets, to avoid reading batches that cannot be returned.
         let end = page
             .from
             .saturating_add(limit.records)
@@ -209,8 +216,8 @@ impl Service {
             .await?;
 
         if page.is_empty() && end < page.readable_end {
-            // The records in the range were aborted or removed by compaction, and the next record
-            // may be far ahead.
+            // All records in the range that was just read were aborted or removed by compaction.
+            // The next record may be far ahead, so search the rest of the log for it.
             page.batches = store
                 .read_visible(at, view, end..page.readable_end, 1)
                 .await?;

@@ -1,9 +1,10 @@
-//! Fills one response from a reader's partitions, without reading more than fits into it.
+//! Fills one response from a reader's partitions, without reading more data than fits into the
+//! response.
 //!
-//! The watermarks of all partitions are probed first, which needs no memory. Then memory is
-//! reserved, and the partitions that have records are read in rotation until the response is full.
-//! A batch that does not fit is cached for the reader's next request. Each step sends one request
-//! per broker, regardless of how many partitions that broker serves.
+//! First, the watermarks of all partitions are fetched, which needs no memory reservation. Then
+//! memory is reserved, and the partitions that have records are read in turn until the response is
+//! full. A batch that does not fit is cached for the reader's next request. Each step sends one
+//! request per broker, regardless of how many partitions that broker serves.
 
 mod stale;
 
@@ -25,15 +26,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this time, a response that has records is sent even if more partitions have records to
-/// read.
+/// The time limit for filling a response. After this time, a response that already contains records
+/// is sent, even if other partitions have not been read yet.
 pub(super) const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
-/// The longest wait before grants and replicas are checked again.
+/// The maximum duration of a single wait for records. A longer wait is split into several, and the
+/// caller's grants and the choice of replicas are checked again between them.
 pub(super) const SLICE: Duration = Duration::from_millis(2_000);
 /// The delay before retrying a partition that no replica could serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The minimum duration of a wait that finds nothing. It prevents a busy loop, because a stopping
-/// broker ends waits immediately.
+/// The minimum duration of a wait that ends without new records. A broker that is stopping responds
+/// to waiting requests immediately, so without this minimum the reader would query it in a busy
+/// loop.
 const WAIT_MIN: Duration = Duration::from_millis(20);
 
 /// The data that was read for one response.
@@ -51,16 +54,18 @@ pub(crate) struct Filled {
     is_starved: bool,
 }
 
-/// Who accounts for the memory of a read.
+/// Specifies whether a read reserves its own memory or leaves that to the caller.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Memory {
     /// The read reserves memory once it knows that there are records.
     Reserve,
-    /// The caller needs little memory, or has reserved it.
+    /// The read reserves no memory, because the caller has already reserved it or reads only a
+    /// small amount.
     Provided,
 }
 
-/// Committed records that later waits ignore.
+/// A range of committed records in one partition that `Slot::skip_to_end` has skipped. These
+/// records no longer end a wait for new records.
 pub(super) struct Skipped {
     pub(super) replica: BrokerId,
     pub(super) at: TopicPartition,
@@ -74,17 +79,20 @@ pub(super) struct Slot {
     page: Option<Page>,
     /// Why the last attempt failed.
     error: Option<ServiceError>,
-    /// The replicas that have failed since the last pause.
+    /// The replicas that have failed to serve this partition. Once all candidates have failed, the
+    /// list is cleared after a pause, so that they are tried again.
     failed_at: Vec<BrokerId>,
     /// Whether all candidate replicas have failed.
     is_exhausted: bool,
-    /// Whether waiting can no longer change the page or the error.
+    /// Whether this partition's result is final, which means that waiting longer would not change
+    /// `page` or `error`.
     is_final: bool,
-    /// The offset below which a read found no records, because compaction had removed them. It is 0
-    /// if no read has come back empty.
+    /// The reader has no records to read below this offset, for example because compaction removed
+    /// them. It is 0 until a read returns no records or `skip_to_end` is called.
     empty_below: Offset,
-    /// This slot's position in the response. Slots are ordered by when records were last added to
-    /// them. It is 0 if none were added.
+    /// The sort key that determines this partition's position in the response. The partition that
+    /// received records most recently has the highest rank. The rank is 0 if nothing has been read
+    /// from this partition.
     rank: usize,
 }
 
@@ -117,8 +125,8 @@ impl Slot {
         self.is_open() && self.page.as_ref().is_none_or(is_behind)
     }
 
-    /// Makes later waits ignore the records that are committed now. Returns the newly ignored
-    /// records.
+    /// Skips the records that are currently committed, so that later waits end only when newer
+    /// records arrive. Returns the range that this call skipped, if it is not empty.
     pub(super) fn skip_to_end(&mut self) -> Option<Skipped> {
         let page = self.page.as_ref()?;
         let offsets = page.from.max(self.empty_below)..page.readable_end;
@@ -140,8 +148,8 @@ impl Slot {
     fn fail(&mut self, replica: BrokerId, error: ServiceError) {
         self.failed_at.push(replica);
 
-        // Keep a corruption error. If no other replica can serve the read, that is the error that
-        // the consumer must get.
+        // Do not overwrite an earlier `CorruptRecord` error. If no other replica can serve the
+        // read, the consumer must be informed of the corruption.
         let earlier_code = self.error.as_ref().map(ServiceError::code);
         if earlier_code != Some(ProblemCode::CorruptRecord) {
             self.error = Some(error);
@@ -153,7 +161,8 @@ impl Slot {
 struct Space {
     records: u64,
     bytes: usize,
-    /// The number of pages added so far, from which slots get their rank.
+    /// The number of pages added to the response so far. It is used to set `Slot::rank`, which
+    /// orders the partitions in the response.
     additions: usize,
 }
 
@@ -162,7 +171,8 @@ impl Space {
         self.records == 0 || self.bytes == 0
     }
 
-    /// Appends a page that continues a slot's page.
+    /// Appends the newly read page `more` to the page in `slot`, and reduces the remaining capacity
+    /// accordingly.
     fn add(&mut self, slot: &mut Slot, mut more: Page) {
         slot.error = None;
 
@@ -174,8 +184,9 @@ impl Space {
 
         match &mut slot.page {
             Some(page) if !page.batches.is_empty() => {
-                // Drop a page that overlaps the records read so far. That can happen because
-                // replicas that were compacted differently have different batch boundaries.
+                // Discard the new page if it overlaps the records read so far. An overlap is
+                // possible if the pages come from different replicas, because compaction can leave
+                // replicas with different batch boundaries.
                 let first = more.batches.first();
                 if first.is_none_or(|first| first.base_offset() < page.end()) {
                     return;
@@ -196,10 +207,11 @@ impl Space {
     }
 }
 
-/// The slots to request from one broker.
+/// The partitions to request from one broker.
 struct Share {
     replica: BrokerId,
-    /// Indices into the reader's slots, in the order of the request's partitions.
+    /// Indices into the read's list of `Slot`s (one per partition), in the order in which the
+    /// partitions appear in the request to the broker.
     slots: Vec<usize>,
 }
 
@@ -252,7 +264,8 @@ impl Reading<'_> {
         Ok(page)
     }
 
-    /// Reads and waits in turn, until there are records or waiting is pointless.
+    /// Alternates between reading and waiting for new records. Returns when records were read, the
+    /// deadline has passed, or further waiting cannot change the result.
     pub(super) async fn run(&self, cursors: Vec<Cursor>, until: Instant, memory: Memory) -> Filled {
         let reserves = memory == Memory::Reserve;
         let mut slots: Vec<Slot> = cursors.into_iter().map(Slot::new).collect();
@@ -291,7 +304,7 @@ impl Reading<'_> {
                 break;
             }
 
-            // A waiting reader holds no memory.
+            // Release the memory lease, so that a reader does not hold memory while it waits.
             filled.lease = Lease::default();
             let Some(wait_end) = self.next_wait_end(&slots, until, retry_until) else {
                 break;
@@ -310,8 +323,11 @@ impl Reading<'_> {
         filled.with(slots)
     }
 
-    /// Returns when the next wait of a read without records ends, or `None` if the read is over.
-    /// `until` limits the wait for records, and `retry_until` the search for a replica.
+    /// Decides whether a read that found no records should wait. Returns the time at which the wait
+    /// ends, or `None` if the read should return now.
+    ///
+    /// `until` is the deadline for waiting for new records. `retry_until` is the deadline for
+    /// finding a replica that can serve the read.
     fn next_wait_end(
         &self,
         slots: &[Slot],
@@ -324,9 +340,10 @@ impl Reading<'_> {
         let may_retry = are_all_exhausted && now + RETRY_PAUSE < retry_until;
         let is_out_of_time = now >= until && !may_retry;
 
-        // A slot is final when waiting can't change its result. An exact reader gets a separate
-        // result for each partition, so it returns as soon as any slot is final. For other
-        // readers, all slots must be final.
+        // A partition's result is final if waiting cannot change it. If `self.exact` is set, as for
+        // Kafka clients, the response has a separate result for each partition, so the read returns
+        // as soon as any result is final. Otherwise the read returns only when all results are
+        // final.
         let finals = slots.iter().filter(|slot| slot.is_final).count();
         let is_decided = finals > 0 && (self.exact || finals == slots.len());
 
@@ -377,7 +394,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Fetches the missing watermarks, trying one replica after another.
+    /// Fetches the watermarks of the partitions that do not have them yet. If a replica fails, the
+    /// next replica is tried.
     pub(super) async fn probe(&self, slots: &mut [Slot]) {
         loop {
             let shares = self.shares(slots, 0..slots.len(), |slot| slot.page.is_none());
@@ -400,7 +418,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Waits until a partition has records, or something else changes.
+    /// Waits until a partition has new records or the deadline `until` passes. Also returns early
+    /// after other changes, such as a new leader or a failed replica.
     pub(super) async fn wait(&self, slots: &mut [Slot], until: Instant) {
         let started = Instant::now();
 
@@ -426,8 +445,8 @@ impl Reading<'_> {
         }
 
         while let Some((fetched, share)) = waits.next().await {
-            // A stopping broker gives up its replicas. Ignore the resulting errors, so that a
-            // waiting reader does not see a failure.
+            // If this broker is stopping, its replicas go offline and the requests fail. Ignore
+            // those errors, so that a waiting reader does not see a failure.
             if self.service.is_stopping() {
                 return;
             }
@@ -452,8 +471,9 @@ impl Reading<'_> {
 
             match result {
                 Ok(mut page) => {
-                    // Keep the reader's position. Only an actual read, not a watermark update, may
-                    // move it past offsets that have no records.
+                    // Keep the reader's previous start offset. The watermark request may have
+                    // started past a range of offsets without records, but only a read of records
+                    // may advance the reader past that range.
                     if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
                         page.from = before.from;
                     }
@@ -480,8 +500,8 @@ impl Reading<'_> {
         !cursor.is_in_log(page) || has_other_epoch
     }
 
-    /// Reads until the response is full: first the cached remainders of batches, then the
-    /// partitions in rotation.
+    /// Reads until the response is full. First adds the cached batches that the reader has only
+    /// partly consumed, and then reads the partitions in turn.
     async fn fill(&self, slots: &mut [Slot], bytes_max: usize) {
         let mut space = Space {
             records: self.records_max.into(),
@@ -505,8 +525,9 @@ impl Reading<'_> {
             .filter(|index| slots[*index].may_have_more())
             .collect();
 
-        // Start elsewhere each time, so that a busy partition cannot starve the others. The
-        // partitions of an exact reader keep their order, so its brokers are rotated instead.
+        // Start with a different partition on each call, so that a busy partition cannot starve the
+        // other partitions. If `self.exact` is set, the partitions must keep their order, so the
+        // order of the brokers is rotated below instead.
         if !self.exact {
             self.rotate(&mut unread);
         }
@@ -529,7 +550,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Reads from one broker, and returns the slots that failed and must be requested from another.
+    /// Reads from one broker. Returns the indices of the slots whose read failed and must be
+    /// retried on another broker.
     async fn read(&self, slots: &mut [Slot], share: Share, space: &mut Space) -> Vec<usize> {
         let first_page = slots[share.slots[0]].page.as_ref();
         let probed_replica = first_page.map(|page| page.replica);
@@ -538,7 +560,8 @@ impl Reading<'_> {
         let fetch = Fetch {
             records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
             bytes_max: space.bytes,
-            // A probe has already asked for the newest end.
+            // If the watermarks were fetched earlier, that request already got the latest high
+            // watermark from the leader, so there is no need to ask again.
             newest: self.newest && probed_replica.is_none(),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
@@ -553,9 +576,9 @@ impl Reading<'_> {
             let slot = &mut slots[slot_index];
             match result {
                 Ok(more) => {
-                    // Cache the last batch if the reader may consume only part of it. The size
-                    // check uses half of the remaining space, because records are larger in JSON
-                    // than in a batch.
+                    // Cache the last batch if only part of it may fit into the response. The size
+                    // is compared with half of the remaining space, because records are larger when
+                    // encoded as JSON than in a batch.
                     let (records, bytes) = more.size();
                     let may_not_fit = records > space.records || bytes > space.bytes / 2;
                     if !self.whole_batches && may_not_fit {
@@ -574,8 +597,9 @@ impl Reading<'_> {
         failed
     }
 
-    /// Groups the selected slots by the replica to read from, which is the best one that has not
-    /// failed. The groups are ordered by their first slot.
+    /// Groups the selected partitions by the broker to read them from. For each partition, that is
+    /// the most preferred replica that has not failed yet. The groups are returned in the order in
+    /// which their first partition appears in `order`.
     fn shares(
         &self,
         slots: &mut [Slot],
@@ -612,7 +636,8 @@ impl Reading<'_> {
             Some(self.candidates(image, entry, slot.cursor, previous))
         });
 
-        // Take the best candidate, but try those that this broker is cut off from last.
+        // Choose the most preferred replica that has not failed yet. Replicas that this broker is
+        // known to be unable to reach are tried last.
         let untried = candidates
             .into_iter()
             .flatten()
@@ -621,15 +646,16 @@ impl Reading<'_> {
 
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
-            // Do not retry for an exact reader that is restricted to this broker. That client looks
-            // up the leader itself.
+            // Do not retry if a Kafka client (`self.exact`) may read only from this broker, or if
+            // the error is not transient. A Kafka client looks up the leader and retries by itself.
             slot.is_final = self.exact && (self.only_here || error.0.status != 503);
             slot.is_exhausted = true;
         }
         next
     }
 
-    /// Returns a request that neither waits nor reads records.
+    /// Returns a fetch request that asks only for watermarks. It does not wait and does not read
+    /// records.
     fn watermarks_request(
         &self,
         slots: &[Slot],

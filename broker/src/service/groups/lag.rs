@@ -8,11 +8,12 @@ use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::LagTotal;
 
-/// Returns the lag over all partitions. For a group that does not exist yet, every record counts as
-/// lag.
+/// Returns the total lag over all partitions. For a group that does not exist yet, every record
+/// counts as lag.
 ///
 /// # Errors
-/// 503 if a partition cannot be counted, because an autoscaler would act on a sum that is too low.
+/// 503 if the lag of any partition cannot be determined. A partial sum is not returned, because an
+/// autoscaler would act on a value that is too low.
 pub(crate) async fn total(
     service: &Service,
     cx: &Context,

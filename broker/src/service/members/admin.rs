@@ -25,8 +25,8 @@ impl Service {
             .ok_or(GroupError::Unavailable)
     }
 
-    /// Lists the groups that the caller may describe: those that this broker coordinates, or with
-    /// `all` every group.
+    /// Lists the groups that the caller may describe. If `all` is set, lists the groups of the
+    /// whole cluster. Otherwise lists only the groups that this broker coordinates.
     pub(crate) async fn summaries(
         &self,
         cx: &Context,
@@ -52,8 +52,9 @@ impl Service {
             .collect())
     }
 
-    /// Returns the description of a group, if the group exists, without the topics that the caller
-    /// may not see. Also returns an image in which the described topics can be looked up.
+    /// Returns a group's description, or `None` if the group does not exist. Topics that the caller
+    /// may not see are omitted. Also returns the cluster metadata, in which the caller can look up
+    /// the topic ids of the description.
     pub(crate) async fn group_state(
         &self,
         cx: &Context,
@@ -75,8 +76,8 @@ impl Service {
         }
     }
 
-    /// Deletes committed offsets, and returns one result for each partition. It requires the same
-    /// permissions as a reset.
+    /// Deletes committed offsets, and returns one result for each partition. The caller needs the
+    /// same permissions as for resetting the group's offsets.
     pub(crate) async fn delete_offsets(
         &self,
         cx: &Context,

@@ -1,5 +1,6 @@
-//! Members of groups that compute their own assignment. These members need only a grant for the
-//! group here, because each fetch checks the grant for the topic.
+//! Serves groups in which a member, rather than the coordinator, assigns the partitions. The
+//! requests in this module require only a grant for the group. The grant for a topic is checked
+//! later, on each fetch.
 
 use super::{Member, Refused};
 use crate::service::Service;
@@ -13,8 +14,9 @@ use std::time::Duration;
 /// doubles after each request.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(400));
 
-/// The group leader's assignment for one member: the member id, the opaque assignment bytes, and
-/// the partitions that they encode if the member is a consumer.
+/// The assignment that the group leader computed for one member. It consists of the member id, the
+/// opaque assignment bytes, and the partitions decoded from those bytes. The partitions are decoded
+/// only if the member is a consumer.
 pub(crate) type Given = (String, Opaque, Vec<(String, Vec<i32>)>);
 
 impl Service {
@@ -32,8 +34,8 @@ impl Service {
         self.await_reply(cx, group, first, again).await
     }
 
-    /// Waits for the leader's assignment, and returns the protocol type, the assignor and the
-    /// member's share.
+    /// Waits until the group leader has computed the assignment. Returns the protocol type, the
+    /// name of the assignor, and this member's part of the assignment.
     pub(crate) async fn await_share(
         &self,
         cx: &Context,
@@ -61,8 +63,9 @@ impl Service {
         self.await_reply(cx, &member.group, first, again).await
     }
 
-    /// Sends `first`, then repeats `again` until there is a reply. Every request checks the grant
-    /// again. The rebalance timeout bounds the wait.
+    /// Sends the request built by `first` to the coordinator, and then polls with the request built
+    /// by `again` until a result is ready. The caller's grant is checked for every request. The
+    /// group's rebalance timeout limits the wait.
     async fn await_reply<R>(
         &self,
         cx: &Context,

@@ -11,7 +11,8 @@ use pubsub_core::ids::TopicId;
 use regex::{Regex, RegexBuilder};
 use std::collections::BTreeMap;
 
-/// Maximum size of a compiled regular expression. It bounds the time to match a name.
+/// The maximum size of a compiled regular expression, in bytes. This limit also bounds the time
+/// needed to match a name.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 impl Service {
@@ -82,8 +83,8 @@ pub(crate) fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
             .size_limit(PATTERN_BYTES_MAX)
             .build()
     };
-    // Compile the pattern alone first, so that unbalanced parentheses cannot close the group around
-    // it.
+    // Validate the pattern on its own first. Otherwise a pattern with unbalanced parentheses, such
+    // as `a)|(b`, could escape from the `^(?:...)$` wrapper.
     compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
 }
 

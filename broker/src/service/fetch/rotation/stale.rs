@@ -1,11 +1,12 @@
-//! Reads on a broker that is cut off. The broker may return the records that it has, but an empty
-//! page would wrongly claim that there are no more.
+//! Handles reads on a broker that is cut off from the cluster. Such a broker may return the records
+//! that it has. It must not return an empty page, because the reader would wrongly conclude that
+//! there are no newer records.
 
 use super::{Reading, Slot};
 
 impl Reading<'_> {
-    /// Fails the partitions for which this broker found no records, if other brokers may have newer
-    /// ones.
+    /// Sets an error for each partition in which this broker found no records, if other brokers may
+    /// have newer records for that partition.
     pub(super) fn refuse_stale(&self, slots: &mut [Slot]) {
         // A client that explicitly reads the local replica wants that replica's contents, even if
         // they are stale.
@@ -21,8 +22,8 @@ impl Reading<'_> {
             if is_turned_away || self.service.is_stale(slot.cursor.at) {
                 slot.page = None;
                 slot.error = Some(self.service.cut_off().partition(slot.cursor.at.partition));
-                // A reader that stays connected retries this partition while it waits for the
-                // others.
+                // If the reader is not being sent to another broker, this partition is retried
+                // while the read waits for records in the remaining partitions.
                 slot.is_exhausted = true;
                 slot.is_final |= is_turned_away || self.exact;
             }
