@@ -1,10 +1,10 @@
-//! Detects partial failures of brokers and links (V2). Heartbeats cannot detect these, because a
-//! heartbeat shows only that one thread is running.
+//! Detects partial failures of brokers and of the links between them (V2). Heartbeats cannot detect
+//! partial failures, because a heartbeat shows only that one thread is running.
 //!
-//! Every broker reports its measurements to all other brokers, and each broker draws the same
-//! conclusions from them. A broker counts as slow only relative to its peers. If most brokers are
-//! slow, no leadership moves. Instead, timeouts grow by an *allowance*. Source: Huang et al., Gray
-//! Failure (2017).
+//! Every broker reports its measurements to all other brokers, so all brokers reach the same
+//! conclusions. A broker counts as slow only relative to its peers. If most brokers are slow, no
+//! leadership moves. Instead, timeouts are extended by an amount called the *allowance*. Source:
+//! Huang et al., Gray Failure (2017).
 
 pub mod assessment;
 pub mod report;
@@ -20,53 +20,58 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The time between two calls of [`Monitor::step`].
 pub const TICK_MS: u64 = 250;
-/// The time between two samples of each delay.
+/// The interval at which sync time, pause time and round-trip time are sampled, in milliseconds.
 pub const SAMPLE_MS: u64 = 1_000;
-/// The maximum allowance, in milliseconds. Timeouts grow with the allowance, and this limit ensures
-/// that a dead broker is still detected.
+/// The upper limit of the allowance, in milliseconds. The allowance extends timeouts while brokers
+/// are slow. It is limited so that a dead broker is still detected.
 pub const ALLOWANCE_MS_MAX: u64 = 1_500;
-/// Allowances are rounded down to a multiple of this value, so that they seldom change and are zero
-/// on disks of normal speed.
+/// The allowance, which extends timeouts while brokers are slow, is rounded down to a multiple of
+/// this many milliseconds. As a result it seldom changes, and it is zero on disks of normal speed.
 pub const ALLOWANCE_STEP_MS: u64 = 50;
 
 /// The minimum interval between reports, in milliseconds. In a large cluster the interval grows, so
 /// that a broker sends at most 50 reports per second.
 const REPORT_MS: u64 = 500;
 const REPORT_MS_PER_BROKER: u64 = 20;
-/// A link counts as down after this many consecutive missed reports. Missing that many reports
-/// takes longer than fencing a dead broker.
+/// The link to a broker counts as down after this many consecutive health reports from that broker
+/// are missed. This takes longer than fencing a dead broker, so a dead broker is not mistaken for a
+/// broken link.
 const MISSED_REPORTS: u64 = 6;
-/// A broker's links are not evaluated for this many report intervals after the broker went down,
-/// came back or was blocked on its disk.
+/// After a broker goes down, comes back or is blocked on its disk, its links are not reported as
+/// down for this many health report intervals.
 const SETTLING_REPORTS: u64 = 10;
 /// If a disk write has been blocked for this many milliseconds, missing responses from the broker
 /// are attributed to its disk rather than to its links.
 const WAITING_MS: u64 = 1_000;
 const STALLED_MS: u64 = 5_000;
-/// A write that starts a segment or a checkpoint needs many syncs. So on a slow disk, a write
-/// counts as stalled only once it has taken as long as this many syncs.
+/// A write counts as stalled only after it has taken at least as long as this many disk syncs. A
+/// write that starts a segment or a checkpoint needs many syncs, and must not be mistaken for a
+/// stall on a slow disk.
 const STALLED_SYNCS: u64 = 32;
-/// A broker is slow if its delay exceeds both its threshold and this multiple of its peers' median.
+/// A broker counts as slow only if a measured delay is at least this many times the median delay of
+/// its peers. The delay must also reach the absolute threshold for its kind, which the constants
+/// below define.
 const SLOW_FACTOR: u64 = 4;
 const SLOW_SYNC_MS: u64 = 200;
 const SLOW_PAUSE_MS: u64 = 400;
 const SLOW_ROUND_TRIP_MS: u64 = 250;
-/// How long a fault keeps its effect after it has ended, in milliseconds. The time is multiplied by
-/// four each time the fault recurs.
+/// How long a broker is still avoided as a leader after its fault has ended, in milliseconds. The
+/// time is multiplied by four each time the fault recurs.
 const HOLD_MS: u64 = 2_000;
 const HOLD_MS_MAX: u64 = 300_000;
 /// A fault that has been absent for this many milliseconds is forgotten, so its next occurrence
 /// does not count as a recurrence.
 const FORGET_MS: u64 = 900_000;
 
-/// What the shell has measured since the last step.
+/// The measurements that the broker has taken since the monitor's last step.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// The duration of a probe write and its sync, if one has completed.
     pub sync_ms: Option<u64>,
     /// The shortest round trip to a peer, if one has completed.
     pub round_trip_ms: Option<u64>,
-    /// How long a write has made no progress while this process was running.
+    /// How long a pending disk write has made no progress, in milliseconds. Time during which this
+    /// process was paused is not counted.
     pub unfinished_ms: u64,
     /// The volume is below its free-space threshold.
     pub disk_full: bool,
@@ -86,8 +91,9 @@ pub struct Monitor {
     timeout_scale: u64,
     rules: Rules,
     stepped_at: Mono,
-    /// A clock that advances by one tick per step. It stands still while this process is paused, so
-    /// the pause does not make other brokers look unresponsive.
+    /// A clock in milliseconds that advances by `TICK_MS` in each step. Unlike real time, it does
+    /// not advance while this process is paused, so a pause does not make other brokers appear
+    /// unresponsive.
     steady: u64,
     report_at: Mono,
     window: Window,
@@ -108,7 +114,7 @@ struct Window {
     round_trip_ms: Option<u64>,
 }
 
-/// One registered process.
+/// The monitor's state for one registered broker process.
 #[derive(Debug)]
 struct Member {
     run_id: RunId,
@@ -116,13 +122,13 @@ struct Member {
     /// The broker's latest report. It is dropped when it is too old.
     report: Option<Report>,
     heard_at: u64,
-    /// The last time at which the broker went down, came back or was blocked on its disk. Missing
-    /// responses shortly after that are not attributed to its links.
+    /// The last time at which the broker went down, came back or was blocked on its disk. If the
+    /// broker fails to respond shortly after such an event, its links are not counted as down.
     unsettled_at: u64,
 }
 
-/// A fault that moves leadership away from a broker: when it was last seen, and how long its effect
-/// lasts after that.
+/// The history of a fault that moves leadership away from a broker. It records when the fault was
+/// last seen, and for how long after that the broker is still avoided.
 #[derive(Debug)]
 struct Episode {
     seen_at: u64,
@@ -181,7 +187,8 @@ impl Monitor {
     ) -> Vec<(BrokerId, Report)> {
         self.sample(now, &observation);
         let Some(image) = image else {
-            // The first election of a new cluster needs the allowance too.
+            // A new cluster has no image until its first election. Compute the timeout allowance
+            // anyway, because that election also needs longer timeouts if this broker is slow.
             self.assessment.allowance_ms = self.allowance_ms();
             return Vec::new();
         };
@@ -231,8 +238,8 @@ impl Monitor {
         }
     }
 
-    /// Tracks the registered processes. A restart clears the lingering effects of a broker's
-    /// faults, because operators restart a broker to fix a fault.
+    /// Updates the set of monitored brokers from the image. When a broker restarts, its recent
+    /// faults are forgotten, because operators restart a broker in order to fix a fault.
     fn follow(&mut self, image: &Image) {
         self.members
             .retain(|id, member| image.registered(*id, member.run_id).is_some());
@@ -348,8 +355,9 @@ impl Monitor {
             let peers = self.members.iter().filter(|(_, member)| member.is_alive);
             let ends = peers.map(|(peer, _)| (broker.min(*peer), broker.max(*peer)));
             let (down, up): (Vec<_>, Vec<_>) = ends.partition(|ends| links.contains(ends));
-            // The broker may have been fenced only because its link to the controller is down. If
-            // it still reaches other brokers, report link faults instead.
+            // The controller has fenced this broker, but perhaps only because the link between the
+            // two is down. If the broker can still reach other brokers, report its broken links
+            // instead of reporting the broker as unreachable.
             if !down.is_empty() && !up.is_empty() && self.is_heard(broker) {
                 faults.extend(down.iter().map(link));
             } else {
@@ -368,8 +376,9 @@ impl Monitor {
         self.hold(handicaps, image);
     }
 
-    /// Returns the timeout allowance: the longest of all brokers' sync times and this broker's
-    /// pauses, capped and rounded down.
+    /// Returns the allowance by which timeouts are extended, in milliseconds. It is the longest
+    /// disk sync time of any broker, or this broker's pause time if that is longer. The result is
+    /// capped and rounded down.
     fn allowance_ms(&self) -> u64 {
         let own_ms = self.syncs.delay().best_ms.max(self.pauses.delay().best_ms);
         let syncs = self.reports().map(|(_, report)| report.sync.best_ms);
@@ -377,13 +386,14 @@ impl Monitor {
         delay_ms - delay_ms % ALLOWANCE_STEP_MS
     }
 
-    /// Returns the way in which a broker is far slower than most of its peers, if any. Pauses are
-    /// checked before sync and round-trip times, because a paused process also measures those as
-    /// long.
+    /// Returns the cause if a broker is far slower than most of its peers, and `None` otherwise.
+    /// Process pauses are checked before sync and round-trip times, because pauses also inflate
+    /// those two measurements.
     fn slowness(&self, broker: BrokerId, report: &Report) -> Option<Cause> {
         let is_slow = |cause: Cause, threshold_ms: u64, delay: fn(&Report) -> Delay| {
-            // Once a fault is established, compare with the peers' best samples, so that one bad
-            // sample from a peer does not end the fault.
+            // To detect a new fault, compare this broker with its peers' worst samples. If the
+            // fault has already been detected, compare with their best samples instead, so that one
+            // bad sample from a peer does not clear the fault.
             let is_established = self.assessment.faults.contains(&Fault { broker, cause });
             let peers = self
                 .reports()
@@ -425,9 +435,11 @@ impl Monitor {
             >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
     }
 
-    /// Returns the links that either end reports as down. Omits a link if one of its brokers is
-    /// slow, or recently went down, came back or was blocked on its disk, because that explains the
-    /// report. The lower id comes first in each pair.
+    /// Returns the links that are reported as down by either of their two brokers, as pairs with
+    /// the lower id first.
+    ///
+    /// A link is omitted if one of its brokers is slow, or recently went down, came back or was
+    /// blocked on its disk. In those cases the broker, not the link, is the likely cause.
     fn links_down(&self, slow: &BTreeSet<BrokerId>) -> BTreeSet<(BrokerId, BrokerId)> {
         let settling = self.time_of(SETTLING_REPORTS);
         let is_settled = |id: &BrokerId| {
@@ -452,7 +464,8 @@ impl Monitor {
             .any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
     }
 
-    /// Adds the effects of current and recent faults to the assessment.
+    /// Marks brokers and links as impaired in the assessment. This covers the current faults, and
+    /// faults that ended less than their hold time ago.
     fn hold(&mut self, current: BTreeSet<Fault>, image: &Image) {
         for fault in current {
             let episode = self.episodes.entry(fault).or_insert(Episode {
@@ -500,8 +513,8 @@ impl Monitor {
         REPORT_MS.max(brokers * REPORT_MS_PER_BROKER)
     }
 
-    /// Returns the duration of this many report intervals, for use as a timeout. It grows with the
-    /// allowance in the same way as the broker session timeout.
+    /// Returns a timeout that lasts for `reports` health report intervals, in milliseconds. Like
+    /// the broker session timeout, it is extended while brokers are slow.
     fn time_of(&self, reports: u64) -> u64 {
         reports * self.report_ms() * self.timeout_scale + 4 * self.assessment.allowance_ms
     }

@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 pub enum Invariant {
     /// At most one controller per epoch.
     E1,
-    /// An election promise is synced to disk before it is sent, and the promised epoch never
-    /// decreases.
+    /// When a broker promises an epoch in an election, it syncs the promise to disk before sending
+    /// it. The promised epoch never decreases.
     E2,
-    /// Committed images form one chain, and the applied image never regresses.
+    /// Each committed image (version of the cluster metadata) is derived from the previous one, and
+    /// a broker never goes back to an older image.
     M1,
-    /// Every acknowledged admin change is in all later committed images until undone.
+    /// Once an admin change is acknowledged, every later committed image contains it, unless
+    /// another change undoes it.
     M2,
     /// Acknowledged `acks=all` records are never lost.
     R1,
@@ -29,9 +31,10 @@ pub enum Invariant {
     R5,
     /// Consumers see strictly increasing offsets of committed records only.
     R6,
-    /// A restarted replica leads only once its log is known to hold all committed records.
+    /// A restarted replica becomes leader only after its log is known to hold all committed
+    /// records.
     R7,
-    /// A producer's sequence is stored at most once per partition.
+    /// A partition stores each sequence number of a producer at most once.
     P1,
     /// At most one member owns a partition, and commits of fenced members are rejected.
     G1,
@@ -59,12 +62,14 @@ pub enum Invariant {
     B1,
     /// Every replica is on a registered broker.
     B2,
-    /// Data is removed only after a tombstone or a replica move, or if it is below the log start.
-    /// That log start is never above the high watermark.
+    /// Data is removed only if its topic was deleted, if its replica was moved to another broker,
+    /// or if it is below the log start offset. The log start offset is never above the high
+    /// watermark.
     T1,
     /// After faults stop, leadership and ISRs recover.
     V1,
-    /// While one broker is slow, hung or partly cut off, the others serve without it.
+    /// While one broker is slow, hung or partly disconnected, the other brokers continue to serve
+    /// clients without it.
     V2,
     /// Discovery and gossip never change a persisted decision.
     D1,

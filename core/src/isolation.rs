@@ -1,5 +1,5 @@
-//! Transaction visibility for Kafka consumers. They receive aborted batches and markers as stored,
-//! and drop them on the client side.
+//! Transaction visibility for Kafka consumers. The broker sends them aborted batches and
+//! transaction markers as they are stored, and the consumers filter these out themselves.
 
 use crate::ids::Offset;
 use crate::record::Batch;
@@ -28,7 +28,8 @@ impl Isolation {
     }
 }
 
-/// Tells a consumer to drop a producer's batches from an offset up to that producer's next marker.
+/// An aborted transaction in a fetch response. The consumer must drop the producer's batches from
+/// `first_offset` up to that producer's next transaction marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aborted {
     pub producer_id: u64,
@@ -37,9 +38,9 @@ pub struct Aborted {
 }
 
 impl Aborted {
-    /// Lists the aborted transactions among the batches of one response, in order and without
-    /// duplicates. Duplicates must be avoided because librdkafka removes one entry for each marker,
-    /// and would apply the remaining entry to the producer's next transaction.
+    /// Lists the aborted transactions among the batches of one response, in order. Each transaction
+    /// is listed only once. librdkafka consumes one entry for each abort marker, so it would apply
+    /// a duplicate entry to the producer's next transaction.
     pub fn among(batches: &[Batch], is_aborted: impl Fn(&Batch) -> bool) -> Vec<Self> {
         let mut listed = BTreeSet::new();
         let mut all = Vec::new();

@@ -166,7 +166,8 @@ pub struct Head<'a> {
     pub correlation: i32,
     /// The client id.
     pub client: &'a str,
-    /// Whether this version is flexible.
+    /// Whether this API version uses Kafka's flexible encoding, which has varint lengths and tagged
+    /// fields.
     pub flexible: bool,
 }
 

@@ -23,7 +23,8 @@ pub struct Receipt {
     pub partition: u32,
     /// The record's offset.
     pub offset: Offset,
-    /// The delivery number. A group never gets the same number twice, in any topic.
+    /// The number of this delivery. Delivery numbers are unique within a group, across all its
+    /// topics.
     pub delivery: u64,
 }
 
@@ -157,8 +158,8 @@ pub struct Worked {
     pub waiting_for: Option<WaitingFor>,
     /// How long the worker has to acknowledge or renew the delivered jobs, in milliseconds.
     pub ack_wait_ms: u64,
-    /// Whether no job was delivered because the group is paused. This is a separate field because
-    /// released clients could not parse a new [`WaitingFor`] variant.
+    /// Whether no job was delivered because the group is paused. This is not a variant of
+    /// [`WaitingFor`], because clients of earlier releases would fail to parse an unknown variant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 }
@@ -191,8 +192,8 @@ pub struct OpenRecords {
     pub waiting: u64,
     /// Jobs waiting to be dead-lettered.
     pub dying: u64,
-    /// Jobs whose records were deleted from the log before they finished. This count and the next
-    /// three start when the coordinator takes over.
+    /// Jobs whose records were deleted from the log before the jobs finished. `expired`, `failed`,
+    /// `silent` and `dead` restart at 0 when another broker becomes the coordinator.
     pub expired: u64,
     /// Jobs that were redelivered after a failure.
     pub failed: u64,
@@ -200,8 +201,8 @@ pub struct OpenRecords {
     pub silent: u64,
     /// Jobs that were dead-lettered.
     pub dead: u64,
-    /// Records that the group's filter skipped. This count and the next survive a change of
-    /// coordinator.
+    /// Records that the group's filter skipped. `filtered` and `skipped_dead_letters` are kept when
+    /// another broker becomes the coordinator.
     #[serde(default)]
     pub filtered: u64,
     /// Records that were skipped because they are dead letters of other groups.
@@ -249,10 +250,10 @@ pub struct Peek {
     pub group: GroupId,
     /// The conditions that a record must match.
     pub filter: Vec<Condition>,
-    /// Whose dead letters the group receives.
+    /// Whether the group receives only its own dead letters, or also those of other groups.
     #[serde(default)]
     pub dead_letters: DeadLetterMode,
-    /// The names of the topics whose dead letters the group sends to the scanned topic.
+    /// The names of the group's other topics that use the scanned topic as their dead-letter topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dead_letters_of: Vec<TopicName>,
     /// What the coordinator does with the result.
@@ -264,15 +265,15 @@ pub struct Peek {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// To find new jobs. The number counts restarts of the scan, so that a stale result can be
-    /// recognized.
+    /// To find new jobs. The number identifies the scan and changes whenever the scan restarts, so
+    /// that the coordinator can ignore results of an earlier scan.
     Scan(u64),
-    /// To check that failed jobs are still in the log.
+    /// To check that the records of failed jobs are still in the partition's log.
     #[default]
     Probe,
 }
 
-/// The result of a peek.
+/// The result of scanning a partition's records for a work queue. This is the response to a `Peek`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// The first offset of the log.
@@ -283,8 +284,9 @@ pub struct Found {
     pub more: bool,
     /// The offsets of the matching records, each with a hash of its key if it has one.
     pub records: Vec<(Offset, Option<u64>)>,
-    /// The publish times of all scanned records, matching or not. Each entry is an offset and the
-    /// timestamp that applies from there on, in milliseconds since the Unix epoch.
+    /// The publish times of all scanned records, including those that the filter rejected. Each
+    /// entry is an offset and a timestamp in milliseconds since the Unix epoch. The timestamp
+    /// applies to all records from that offset up to the next entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub times: Vec<(Offset, u64)>,
     /// Ranges of records that the filter rejected.
@@ -331,8 +333,8 @@ pub enum DeadLetterOutcome {
     Gone,
     /// The write is not possible now, and must be retried.
     Later,
-    /// The record is already a dead letter, so the job is redelivered after the maximum backoff
-    /// instead.
+    /// No dead letter is written, because the job's record is itself a dead letter. The job is
+    /// instead redelivered after the maximum backoff.
     Never,
 }
 

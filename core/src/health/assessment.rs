@@ -10,16 +10,18 @@ use std::fmt;
 pub struct Assessment {
     /// The current faults.
     pub faults: BTreeSet<Fault>,
-    /// Brokers that are, or recently were, far slower than their peers. They remain leaders and ISR
-    /// members only where they are needed.
+    /// Brokers that are, or recently were, far slower than their peers. Such a broker remains a
+    /// partition's leader or ISR member only if the partition cannot do without it.
     pub impaired: BTreeSet<BrokerId>,
-    /// How many of each broker's links to live brokers are, or recently were, down.
+    /// For each broker, the number of its links to live brokers that are down or recently were.
     pub links_down: BTreeMap<BrokerId, usize>,
-    /// Brokers that reject, or recently rejected, new clients. They replicate as usual, but Kafka
-    /// clients must be able to connect to a leader.
+    /// Brokers that reject new client connections, or recently did. These brokers replicate as
+    /// usual. They are avoided as leaders, because Kafka clients must connect to a partition's
+    /// leader.
     pub at_connection_limit: BTreeSet<BrokerId>,
-    /// The allowance by which timeouts grow, in milliseconds. It is the current duration of a disk
-    /// sync or a process pause, or 0 if these are too short to matter.
+    /// The allowance by which timeouts are extended while brokers are slow, in milliseconds. It
+    /// equals the measured duration of a disk sync or a process pause. It is 0 if both are too
+    /// short to matter.
     pub allowance_ms: u64,
 }
 
@@ -38,7 +40,7 @@ impl Assessment {
         self.handicap(id) != (false, 0, false)
     }
 
-    /// Returns the brokers to which the links of `id` are down.
+    /// Returns the brokers whose link with broker `id` is down.
     pub fn cut_from(&self, id: BrokerId) -> impl Iterator<Item = BrokerId> {
         self.faults
             .iter()

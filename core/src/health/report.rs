@@ -4,8 +4,8 @@ use crate::ids::{BrokerId, RunId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 
-/// The number of samples in a [`Delay`]. Samples are taken about once per second, and a disturbance
-/// that does not last for all of them has no effect.
+/// The number of samples that a [`Delay`] is computed from. Samples are taken about once per
+/// second. A slowdown is ignored unless it shows in all of these samples.
 const SAMPLES: usize = 3;
 
 /// One broker's view of itself and of its links.
@@ -14,7 +14,7 @@ pub struct Report {
     pub(super) run_id: RunId,
     /// How long a small write takes to sync.
     pub(super) sync: Delay,
-    /// How long the process was paused, per second.
+    /// How many milliseconds per second the broker's process was paused.
     pub(super) pause: Delay,
     /// The round-trip time to the broker's nearest peer.
     pub(super) round_trip: Delay,
@@ -27,9 +27,9 @@ pub struct Report {
     pub(super) unreachable: BTreeSet<BrokerId>,
 }
 
-/// The lowest and highest of the latest samples. A broker's best sample is compared with its peers'
-/// worst samples. So when all brokers slow down, the first broker to report it is not singled out
-/// as slow.
+/// The lowest and highest of the latest samples of a delay. To decide whether a broker is slow, its
+/// lowest sample is compared with its peers' highest samples. This way, if all brokers slow down
+/// together, the first broker to report the slowdown is not treated as faulty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delay {
     pub(super) best_ms: u64,

@@ -22,9 +22,9 @@ pub const REPEATED: &str = "the request names this topic more than once";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic<'a> {
     pub name: &'a str,
-    /// The partition count. −1 selects the default, and is required with `assignments`.
+    /// The partition count, or −1 for the default. Must be −1 if `assignments` is not empty.
     partitions: i32,
-    /// The replication factor. −1 selects the default, and is required with `assignments`.
+    /// The replication factor, or −1 for the default. Must be −1 if `assignments` is not empty.
     replication_factor: i16,
     /// Explicit replica assignments: each partition with its brokers.
     assignments: Vec<(i32, Vec<i32>)>,
@@ -212,8 +212,8 @@ pub struct TopicRef {
     pub id: Option<TopicId>,
 }
 
-/// Reads the topics of a DeleteTopics request, each with whether it is duplicated. Kafka rejects
-/// duplicates.
+/// Reads the topics of a DeleteTopics request. Each topic is returned once, with a flag that is
+/// true if the request names it more than once. Kafka rejects such duplicates.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -260,7 +260,8 @@ pub fn describe_log_dirs<'a>(from: &mut Reader<'a>) -> Result<Option<Partitions<
         let name = from.string()?;
         let mut indices = from.list(Reader::i32)?.unwrap_or_default();
         from.tags()?;
-        // The response omits partitions that do not exist.
+        // Drop partition indices that are too large to exist. This does not change the response,
+        // which omits nonexistent partitions anyway.
         indices.retain(|index| index.cast_unsigned() < PARTITIONS_MAX);
         Ok((name, indices))
     });
@@ -291,8 +292,8 @@ pub fn log_dirs(to: &mut Writer, v: i16, all: &LogDir) {
             .string("data")
             .list(&all.topics, |to, (name, partitions)| {
                 to.string(name).list(partitions, |to, (index, bytes)| {
-                    // Replicas never move between log directories, so there is no offset lag and no
-                    // future replica.
+                    // The last two fields, `offset_lag` and `is_future`, describe a move between
+                    // log directories. Replicas never move that way here, so both are 0.
                     to.i32(*index).offset(*bytes).i64(0).i8(0).tags();
                 });
                 to.tags();

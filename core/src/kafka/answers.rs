@@ -14,8 +14,9 @@ use uuid::Uuid;
 pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool) {
     to.i16(code as i16)
         .list(&Api::ALL, |to, (api, oldest, newest, _)| {
-            // Older librdkafka clients compress only if the broker advertises obsolete Produce
-            // versions. So advertise those versions without accepting them, as Kafka 4 does.
+            // Older librdkafka clients use compression only if the broker advertises obsolete
+            // versions of the Produce API. So advertise those versions, although requests that use
+            // them are rejected. Kafka 4 does the same.
             let oldest = if *api == Api::Produce { 0 } else { *oldest };
             to.i16(*api as i16).i16(oldest).i16(*newest).tags();
         });
@@ -27,8 +28,9 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool)
             _ = to.string(name).i16(first).i16(2).tags()
         });
     };
-    // The tagged fields are the supported features, the epoch of the finalized features, and the
-    // finalized features. Clients follow the broker with the highest epoch.
+    // The three tagged fields are the supported features, the epoch of the finalized (enabled)
+    // features, and the finalized features. If brokers disagree, clients use the features from the
+    // broker that reports the highest epoch.
     let fields: [&dyn Fn(&mut Writer); 3] = [
         &|to| feature(to, 1),
         &|to| _ = to.i64(Feature::Transactions.level().into()),
@@ -148,7 +150,7 @@ impl TopicMetadata {
             to.uuid(self.id);
         }
         if v >= 1 {
-            // Internal topics are not shown.
+            // The `is_internal` flag. It is always false, because internal topics are never listed.
             to.i8(0);
         }
         let indexed: Vec<_> = (0_i32..).zip(&self.partitions).collect();
@@ -258,7 +260,8 @@ impl Fetched {
 pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTopic<Fetched>]) {
     to.i32(throttle_ms);
     if v >= 7 {
-        // Fetch sessions are never granted, so every request lists all its partitions.
+        // Session id 0 means that no fetch session was created. This broker never creates one, so
+        // every fetch request must list all its partitions.
         to.i16(code as i16).i32(0);
     }
     topics(to, all, |to, fetched| {
@@ -328,8 +331,9 @@ pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
     to.tags();
 }
 
-/// The newest leader epoch that is not above the requested one, and its end offset. `None` for an
-/// unknown epoch.
+/// The result of an OffsetForLeaderEpoch request for one partition: the newest leader epoch that
+/// does not exceed the requested epoch, and the offset at which that epoch ends. `None` if the
+/// epoch is unknown.
 pub type EpochEnd = Result<Option<(i32, Offset)>, Code>;
 
 /// Writes an OffsetForLeaderEpoch response.

@@ -9,8 +9,9 @@ use crate::control::image::PartitionEntry;
 use crate::ids::{BrokerId, Offset};
 use std::sync::Arc;
 
-/// The maximum number of error messages in one response. The limit keeps responses small, because a
-/// partition takes only four bytes in a request, while its error message takes many more.
+/// The maximum number of error messages in one response. Without the limit, a small request could
+/// cause a huge response: naming a partition takes four bytes, but its error message is much
+/// longer.
 const MESSAGES_MAX: usize = 1_000;
 /// The endpoint type of brokers, as opposed to that of KRaft controllers.
 const BROKERS: i8 = 1;
@@ -19,8 +20,8 @@ const CONTROLLERS: i8 = 2;
 /// Success, or an error code with its message.
 pub type Outcome = Result<(), (Code, Arc<str>)>;
 
-/// Reads a list of topics, each with a list of partitions. A repeated partition counts once, with
-/// its last value.
+/// Reads a list of topics, each with a list of partitions. If a partition is listed more than once,
+/// only its last value is kept.
 pub(super) fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<(i32, T), Malformed>,
@@ -75,7 +76,7 @@ pub struct CreatePartitions {
     /// The topics, without duplicates. The value is `None` for a topic that the request named more
     /// than once.
     pub topics: Vec<(String, Option<NewPartitions>)>,
-    /// How long the client waits.
+    /// How long the client waits for the operation to complete, in milliseconds.
     pub timeout_ms: i32,
     /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
@@ -84,7 +85,7 @@ pub struct CreatePartitions {
 /// The partitions that a topic should have.
 #[derive(Debug)]
 pub struct NewPartitions {
-    /// The new total.
+    /// The total number of partitions, including the existing ones.
     pub count: i32,
     /// The replicas of each added partition, if the client chooses them.
     pub assignments: Option<Vec<Vec<i32>>>,
@@ -128,10 +129,11 @@ impl CreatePartitions {
 /// A DeleteRecords request.
 #[derive(Debug)]
 pub struct DeleteRecords {
-    /// The first offset to keep in each partition, or `None` for the high watermark. An invalid
-    /// offset is mapped to a value beyond the end of any log.
+    /// The first offset to keep in each partition. `None` deletes all records below the high
+    /// watermark. An invalid negative offset is converted to `Offset::MAX`, which is out of range
+    /// for any log.
     pub topics: Vec<OfTopic<Option<Offset>>>,
-    /// How long to wait for the followers.
+    /// How long to wait for the followers to delete the records, in milliseconds.
     pub timeout_ms: i32,
 }
 
@@ -186,11 +188,11 @@ impl Election {
 /// An ElectLeaders request.
 #[derive(Debug)]
 pub struct ElectLeaders {
-    /// `None` for an unknown type.
+    /// The type of election, or `None` if the request has an unknown type.
     pub election: Option<Election>,
-    /// `None` for all partitions.
+    /// The partitions for which to elect leaders, or `None` for all partitions.
     pub topics: Option<Vec<OfTopic<()>>>,
-    /// How long the client waits.
+    /// How long the client waits for the elections to complete, in milliseconds.
     pub timeout_ms: i32,
 }
 
@@ -227,7 +229,7 @@ impl ElectLeaders {
 pub struct AlterReassignments {
     /// The new replicas of each partition; `None` cancels its reassignment.
     pub topics: Vec<OfTopic<Option<Vec<i32>>>>,
-    /// How long the client waits.
+    /// How long the client waits for the response, in milliseconds.
     pub timeout_ms: i32,
 }
 

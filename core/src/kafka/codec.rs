@@ -8,11 +8,12 @@ use uuid::Uuid;
 #[error("the request is truncated or malformed")]
 pub struct Malformed;
 
-/// The maximum number of elements in all lists of one request. A decoded element takes more memory
-/// than its encoded form.
+/// The maximum total number of elements in all lists of one request. The request size limit alone
+/// does not bound memory use well enough, because a decoded element is larger than its encoded
+/// form.
 const ELEMENTS_MAX: usize = 200_000;
-/// The maximum length of a string in bytes, as in Kafka. Flexible versions could encode longer
-/// ones.
+/// The maximum length of a string in bytes, as in Kafka. It must be checked explicitly, because the
+/// varint lengths in newer (flexible) API versions can be larger.
 const STRING_BYTES_MAX: usize = 0x7fff;
 
 /// Decodes a request field by field.
@@ -24,7 +25,8 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader for `bytes`. `flexible` selects the encoding of flexible versions.
+    /// Creates a reader for `bytes`. `flexible` selects Kafka's flexible encoding, which has varint
+    /// lengths and tagged fields.
     pub fn new(bytes: &'a [u8], flexible: bool) -> Self {
         Self {
             rest: bytes,

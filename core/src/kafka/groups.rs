@@ -13,8 +13,8 @@ use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The assignors that the coordinator runs itself, instead of a group leader. The last one is the
-/// round-robin assignor of `KafkaJS`.
+/// The names of the assignors for which the coordinator computes the assignment, instead of leaving
+/// that to the group leader. `RoundRobinAssigner` is the name that `KafkaJS` uses for round-robin.
 const STANDARD_ASSIGNORS: [&str; 5] = [
     RANGE,
     "roundrobin",
@@ -22,7 +22,7 @@ const STANDARD_ASSIGNORS: [&str; 5] = [
     "cooperative-sticky",
     "RoundRobinAssigner",
 ];
-/// The maximum number of assignors of one member. Further ones are ignored.
+/// The maximum number of assignors that one member can list. Any further assignors are ignored.
 const ASSIGNORS_MAX: usize = 32;
 
 /// Topic names, each with its partitions and a value for each partition.
@@ -95,8 +95,8 @@ impl<'a> FindCoordinator<'a> {
     }
 }
 
-/// Parses the standard subscription metadata that consumers in all languages send with their
-/// assignor's name.
+/// Parses the subscription metadata that a consumer sends with each assignor in a JoinGroup
+/// request. Client libraries in all languages use this standard format.
 fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let mut from = Reader::new(bytes, false);
     let version = from.i16()?;
@@ -167,7 +167,8 @@ pub struct JoinGroup<'a> {
     pub rebalance_ms: u64,
     /// The protocol type.
     pub kind: &'a str,
-    /// The assignors that the member supports, without duplicates, each with its input.
+    /// The assignors that the member supports, without duplicates. Each name is paired with the
+    /// metadata that the member provides to that assignor.
     pub protocols: Vec<(&'a str, &'a [u8])>,
 }
 
@@ -197,7 +198,8 @@ impl<'a> JoinGroup<'a> {
             Ok(protocol)
         });
         let mut protocols = repeats::merged(protocols?.unwrap_or_default(), |_, _| {});
-        // Limit the length of names, because they are stored for the lifetime of the member.
+        // Ignore an assignor if its name or the protocol type is too long, because these names are
+        // stored for as long as the member exists.
         protocols.retain(|(name, _)| {
             name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX
         });
@@ -220,12 +222,12 @@ impl<'a> JoinGroup<'a> {
             .is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
     }
 
-    /// Returns the member's subscription, or `None` if the member cannot use an assignment that the
-    /// coordinator computes. Kafka Streams members cannot.
+    /// Returns the member's subscription. Returns `None` if the member cannot use an assignment
+    /// that the coordinator computes, as is the case for Kafka Streams members.
     ///
     /// # Errors
-    /// [`Malformed`] if the input of a standard assignor is invalid. Other assignors may use their
-    /// own format.
+    /// [`Malformed`] if the member's metadata for a standard assignor is invalid. This is no error
+    /// for other assignors, because they may use their own format.
     pub fn subscription(&self) -> Result<Option<Subscriptions>, Malformed> {
         let first = self
             .protocols
@@ -260,8 +262,9 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
         Err(_) => (-1, None, None),
     };
     let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
-    // Before version 9, a response cannot instruct the leader to skip computing the assignment. If
-    // it must skip, respond to it as to an ordinary member instead.
+    // If the assignment already exists, the leader must not compute a new one. Before version 9,
+    // the response has no field to request that. So do not tell such a client that it is the
+    // leader, and send it the response of an ordinary member.
     let led = led.filter(|_| v >= 9 || !skips);
     if v >= 2 {
         to.i32(0);
@@ -314,15 +317,16 @@ impl<'a> Member<'a> {
     }
 }
 
-/// A SyncGroup request, with which a member fetches its share of the assignment. The group leader's
-/// request also carries the shares of all members.
+/// A SyncGroup request, with which a member fetches its assignment. The group leader's request also
+/// supplies the assignments of all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncGroup<'a> {
     /// The requesting member.
     pub member: Member<'a>,
     /// The protocol type, from version 5.
     pub kind: Option<&'a str>,
-    /// Member ids, without duplicates, each with its share.
+    /// The assignments that the group leader supplies, as pairs of a member id and that member's
+    /// encoded assignment. Each member id appears once.
     pub shares: Vec<(&'a str, &'a [u8])>,
 }
 
@@ -356,7 +360,7 @@ impl<'a> SyncGroup<'a> {
     }
 }
 
-/// Writes the protocol type, the assignor and a member's share.
+/// Writes a SyncGroup response, with the protocol type, the assignor and the member's assignment.
 pub fn sync_group(to: &mut Writer, v: i16, synced: Result<(String, String, Opaque), Code>) {
     if v >= 1 {
         to.i32(0);

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Returns each key once, at its first position. `merge` folds the value of a duplicate into the
-/// earlier value.
+/// Removes entries with duplicate keys, keeping each key at the position of its first entry. For
+/// each duplicate, `merge` combines the duplicate's value into the first entry's value.
 pub(super) fn merged<K: Ord + Clone, V>(
     entries: impl IntoIterator<Item = (K, V)>,
     mut merge: impl FnMut(&mut V, V),
@@ -55,7 +55,8 @@ pub(super) fn indices(topics: Vec<(&str, Vec<i32>)>) -> Vec<(&str, Vec<i32>)> {
         .collect()
 }
 
-/// Keeps the last value, as Kafka does when it collects a request into a map.
+/// A merge function for duplicate entries that keeps the last value. Kafka behaves the same way,
+/// because it collects a request's entries into a map.
 pub(super) fn keep_last<V>(earlier: &mut V, later: V) {
     *earlier = later;
 }

@@ -1,9 +1,11 @@
 //! The headers of dead letters, and the topics in which they take effect.
 //!
 //! Workers often copy a record's headers to the records that they publish, so dead-letter headers
-//! also appear in unrelated topics. The headers take effect in only two topics: the topic in which
-//! the job failed, which they name, and that topic's dead-letter topic. The first is included
-//! because the record can be redriven there.
+//! also appear in unrelated topics. Brokers therefore honor these headers in only two topics:
+//!
+//! - The topic in which the job failed, which the headers name. A redrive publishes the dead letter
+//!   to that topic again.
+//! - That topic's dead-letter topic.
 
 pub use pubsub_api::work::DeadLetterMode;
 
@@ -15,7 +17,8 @@ use serde_json::{Map, Value};
 pub const GROUP_HEADER: &str = "dead-letter-group";
 /// The header that names the topic in which the job failed.
 pub const TOPIC_HEADER: &str = "dead-letter-topic";
-/// The header that names the dead-letter topic, unless that is `<topic>.dead`.
+/// The header that names the dead-letter topic. It is omitted if the dead-letter topic is the
+/// default, `<topic>.dead`.
 pub const DESTINATION_HEADER: &str = "dead-letter-destination";
 /// The header with the partition of the job's record.
 pub const PARTITION_HEADER: &str = "dead-letter-partition";
@@ -27,8 +30,9 @@ pub const ATTEMPTS_HEADER: &str = "dead-letter-attempts";
 pub const REASON_HEADER: &str = "dead-letter-reason";
 /// The header with the time at which the job's record was published.
 pub const PUBLISHED_HEADER: &str = "dead-letter-published-ms";
-/// The header with the dead letter's id. The id is the same if one dead letter was written twice.
-/// It differs if the same record failed twice, for example after a reset.
+/// The header with the dead letter's id. If a retry writes the same dead letter twice, both records
+/// have the same id. If a record fails a second time, for example after an offset reset, the new
+/// dead letter has a different id.
 pub const ID_HEADER: &str = "dead-letter-id";
 /// The header that marks a dead letter whose original record was removed by compaction.
 pub const COMPACTED_HEADER: &str = "dead-letter-compacted";
@@ -37,8 +41,9 @@ fn text<'a>(headers: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
     headers.get(name)?.as_str()
 }
 
-/// Returns whether `topic` is the dead-letter topic of the source topic that is named in a record's
-/// headers.
+/// Returns whether a record with these headers is a dead letter that was written to `topic`. The
+/// headers name the topic in which the job failed, and `topic` must be that topic's dead-letter
+/// topic.
 pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> bool {
     let Some(origin) = text(headers, TOPIC_HEADER) else {
         return false;
@@ -47,10 +52,11 @@ pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> boo
         || text(headers, DESTINATION_HEADER) == Some(topic.as_str())
 }
 
-/// Returns whether a record of `topic` is meant for a group other than `group`.
+/// Returns whether a record of `topic` is a dead letter that belongs to a group other than `group`.
 ///
-/// `dead_letters_of` lists the topics that are known to use `topic` as their dead-letter topic. It
-/// is needed because older dead letters do not name their destination.
+/// `dead_letters_of` lists the topics that are known to use `topic` as their dead-letter topic. The
+/// list is needed because dead letters from older versions have no header that names their
+/// dead-letter topic.
 pub fn is_for_another_group(
     headers: &Map<String, Value>,
     topic: &TopicName,

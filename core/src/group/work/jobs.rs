@@ -18,7 +18,8 @@ pub enum JobOperation {
         /// The maximum number of jobs to list.
         limit: usize,
     },
-    /// Makes the given waiting jobs due now. `None` selects all waiting jobs.
+    /// Ends the backoff of the given jobs, so that they are retried immediately. `None` selects all
+    /// jobs that are waiting for a retry.
     Retry(Option<Vec<JobId>>),
 }
 

@@ -26,26 +26,27 @@ pub struct Settings {
     pub dead_letter_principal: Option<Identity>,
     /// Whether records with the same key are processed one at a time.
     pub ordered: bool,
-    /// Whether the group was configured to start with new records.
+    /// Whether the group was configured to start at the end of the topic, skipping the records that
+    /// already existed.
     pub from_end: bool,
     /// Only records that match all of these conditions are delivered. The others count as
     /// acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filter: Vec<Condition>,
-    /// Whose dead letters the group receives.
+    /// Whether the group receives only its own dead letters, or also those of other groups.
     #[serde(skip_serializing_if = "DeadLetterMode::is_own")]
     pub dead_letters: DeadLetterMode,
     /// The topic's name, which lets a recreated topic inherit the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_name: Option<TopicName>,
-    /// Whether the delivery of jobs is paused. This setting and the next two require
+    /// Whether the delivery of jobs is paused. `paused`, `max_in_flight` and `backoff` require
     /// `Feature::JobControl`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// The maximum number of jobs in flight across all partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<NonZeroU32>,
-    /// How long failed jobs wait.
+    /// How long a failed job waits before it is retried.
     #[serde(skip_serializing_if = "Backoff::is_default")]
     pub backoff: Backoff,
 }
@@ -87,7 +88,7 @@ pub struct SettingsChange {
     pub begin: Option<Begin>,
     /// The conditions that a record must match to be delivered.
     pub filter: Option<Vec<Condition>>,
-    /// Whose dead letters the group receives.
+    /// Whether the group receives only its own dead letters, or also those of other groups.
     pub dead_letters: Option<DeadLetterMode>,
     /// Whether the delivery of jobs is paused.
     pub paused: Option<bool>,

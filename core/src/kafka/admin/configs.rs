@@ -12,15 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const OF_TOPIC: i8 = 2;
 /// The resource type of a broker.
 pub const OF_BROKER: i8 = 4;
-/// The resource types of loggers, client metrics and groups, which have no settings here.
+/// Kafka's resource types for broker loggers, client metrics and groups. This broker has no
+/// settings for these resources.
 pub const WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
 
-/// The config sources, which show where a value comes from.
+/// Kafka's `ConfigSource` codes, which tell the client where a setting's value comes from.
 const SET_FOR_TOPIC: i8 = 1;
 const DEFAULT: i8 = 5;
 
-/// The maximum number of edits of one resource, which keeps the change that is sent to the
-/// controller small.
+/// The maximum number of settings that a request can edit for one resource. The limit bounds the
+/// size of the change that is sent to the controller.
 const EDITS_MAX: usize = 4 * DEFINITIONS.len();
 
 /// An error code with its message.
@@ -115,7 +116,8 @@ impl Config {
             .i8(is_sensitive.into())
     }
 
-    /// Returns the values that could apply, in order of precedence, with their names and sources.
+    /// Returns the setting's synonyms, as Kafka calls them: the topic's own value if it is set,
+    /// followed by the broker default. Each entry is a name, a value and a source.
     fn synonyms(&self) -> Vec<(&str, &str, i8)> {
         let set = self
             .set

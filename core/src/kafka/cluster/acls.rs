@@ -2,8 +2,10 @@
 //!
 //! A service account appears as the principal `ServiceAccount:namespace/name`, and the tokens of a
 //! grant appear as `Grant:name`. OIDC users and their groups appear as `OidcUser:issuer:name` and
-//! `OidcGroup:issuer:name`. No principal has the type `User`, so entries that MirrorMaker copies to
-//! a Kafka cluster cannot grant permissions there by accident.
+//! `OidcGroup:issuer:name`.
+//!
+//! The principal type `User` is deliberately not used. MirrorMaker can copy these entries to a
+//! Kafka cluster, where `User` entries could grant permissions by accident.
 
 use super::{Outcome, outcomes};
 use crate::access::{DEAD_LETTERS, GrantSpec, GrantSpecs, Permission};
@@ -24,11 +26,12 @@ const ANY: i8 = 1;
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const TRANSACTIONAL_ID: i8 = 5;
-/// Pattern types. `MATCH` selects the patterns that apply to a name.
+/// Pattern types. A filter with the type `MATCH` selects every literal, prefixed or wildcard
+/// pattern that matches the filter's resource name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
-/// The only permission type of grants.
+/// The permission type of every entry. Grants can only allow operations, and cannot deny them.
 const ALLOW: i8 = 3;
 /// Operations.
 const READ: i8 = 3;

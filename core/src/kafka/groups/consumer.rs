@@ -142,7 +142,8 @@ pub fn assigned(to: &mut Writer, result: Result<Assigned, (Code, String)>) {
     to.tags();
 }
 
-/// Writes an assignment. `name` writes the fields that follow a topic's id.
+/// Writes an assignment as a list of topics with their partitions. After each topic id, `name` is
+/// called to write any additional fields, such as the topic's name.
 pub(super) fn write_partitions<'a>(
     to: &'a mut Writer,
     partitions: &Partitions,

@@ -142,7 +142,7 @@ impl Described {
 /// A group's name, with its description or an error code.
 pub type Named = (String, Result<Described, Code>);
 
-/// The member fields that both kinds of group description share.
+/// The member fields that are common to `DescribeGroups` and `ConsumerGroupDescribe` responses.
 struct Member<'a> {
     member: &'a GroupMember,
     details: MemberDetails,
@@ -208,8 +208,9 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         to.i32(0);
     }
     to.list(all, |to, (name, result)| {
-        // Groups that use the consumer protocol are reported as not found from version 6 on.
-        // Earlier versions describe them, because older clients have no other way to see them.
+        // From version 6 on, report a group that uses the consumer protocol as not found. With
+        // earlier versions, describe the group anyway, because older clients have no other request
+        // that can describe it.
         let result = result.as_ref().map_err(|code| *code).and_then(|described| {
             if v >= 6 && described.has_subscribers() {
                 Err(Code::GroupIdNotFound)
@@ -278,8 +279,8 @@ fn classic_member(to: &mut Writer, v: i16, member: &Member<'_>, described: &Desc
     to.bytes(&[input]).bytes(&[share]).tags();
 }
 
-/// Writes a `ConsumerGroupDescribe` response. Clients fall back to `DescribeGroups` for groups that
-/// are not found here.
+/// Writes a `ConsumerGroupDescribe` response. Groups that do not use the consumer protocol are
+/// reported as not found, and clients then describe them with `DescribeGroups`.
 pub fn consumer(to: &mut Writer, v: i16, all: &[Named]) {
     let nothing = Described::default();
     to.i32(0).list(all, |to, (name, result)| {

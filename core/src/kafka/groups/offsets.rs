@@ -118,7 +118,8 @@ pub struct Wanted {
     pub group: String,
     /// The id and epoch of the requesting member, if it uses the consumer protocol.
     pub member: Option<(String, i32)>,
-    /// The partitions; `None` for all that have an offset.
+    /// The partitions whose offsets are requested, or `None` for all partitions in which the group
+    /// has committed an offset.
     pub topics: Option<Vec<(String, Vec<i32>)>>,
 }
 
@@ -172,8 +173,8 @@ impl Wanted {
     }
 }
 
-/// Reads an `OffsetFetch` request. Returns the groups, and whether offsets that a transaction is
-/// about to change must be withheld.
+/// Reads an `OffsetFetch` request. Returns the requested groups and the `require_stable` flag. If
+/// the flag is set, an offset must not be returned while an open transaction is about to change it.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -226,7 +227,8 @@ pub struct Positions {
     pub group: String,
     /// The error code for the whole group.
     pub code: Code,
-    /// Each partition's committed offset if it has one, or the reason why it is withheld.
+    /// For each partition, the committed offset if there is one, or an error code if the offset
+    /// cannot be returned.
     pub topics: Places<Result<Option<Committed>, Code>>,
 }
 
