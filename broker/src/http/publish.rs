@@ -114,8 +114,9 @@ pub(crate) async fn publish(
     let deadline = Instant::now() + wanted.timeout;
     let topic = app.user_topic(&bytes.cx, &name).await?;
     if let Some(partition) = wanted.partition {
-        // If the request was forwarded, the forwarding broker knows that the partition exists. This
-        // broker's image is then merely behind, so return a retryable error.
+        // If another broker forwarded this request, that broker has already seen the partition in
+        // its metadata. An unknown partition then only means that this broker's metadata is out of
+        // date, so return a retryable error.
         let soon = || {
             unavailable(format!(
                 "partition {partition} is new, and this broker has not received its metadata \
@@ -175,12 +176,14 @@ pub(crate) async fn publish(
     if let Some(schedule) = wanted.schedule {
         return Box::pin(at.publish_delayed(body, schedule)).await;
     }
-    // The boxes keep this future small: it is copied several times for each request.
+    // Box the futures of the larger branches to keep this function's future small, because the
+    // future is copied several times for each request.
     match body {
         Body::One(record) => at.one(record).await,
         Body::Many(records) => Box::pin(at.many(records)).await,
         Body::Lines(lines) => Box::pin(at.lines(lines)).await,
-        // Store the batch as it was sent, if that form is smaller and every broker can read it.
+        // If the client sent a compressed batch, store it compressed, provided that this saves
+        // space and every broker supports compressed batches.
         Body::Batch { sent, plain }
             if sent.bytes().len() < plain.bytes().len()
                 && app.reaches(Feature::CompressedBatches) =>
@@ -203,13 +206,15 @@ pub(crate) async fn publish(
 struct Publish<'a> {
     app: &'a App,
     topic: &'a Topic,
-    /// The topic's layout, or the layout that the first request with this idempotency key used.
+    /// The partition count and partitioner that place the records. They are the topic's current
+    /// ones, except in a retry with an idempotency key, which reuses those of the first attempt.
     layout: Layout,
     wanted: PublishOptions,
     deadline: Instant,
     /// For an idempotent producer, its id, its epoch and the sequence number of the first record.
     producer: Option<Producer>,
-    /// The claim on the request's idempotency key, if it has one.
+    /// The request's idempotency key and the details needed for deduplication, if the request has
+    /// such a key.
     claim: Option<&'a Claim>,
     trace: Option<&'a Trace>,
     cx: &'a Context,
@@ -379,8 +384,9 @@ impl Publish<'_> {
         }
     }
 
-    /// Rejects a request that must go to a single partition but has neither a partition nor a key.
-    /// The partition would be chosen round-robin, so a retry could go to a different one.
+    /// Rejects a request that has an expected offset or a producer sequence number, but neither a
+    /// partition nor a key. Such a request must go to one specific partition. The partition would
+    /// be chosen round-robin, so a retry could go to a different partition.
     fn check_place(&self, idempotent: bool, keyed: bool) -> ServiceResult<()> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());
@@ -393,8 +399,9 @@ impl Publish<'_> {
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
-    /// Rejects a request that is restricted to one partition but whose records belong to several.
-    /// `all` returns whether a predicate holds for every record.
+    /// Rejects a request that has an expected offset or a producer sequence number, if its records
+    /// belong to several partitions. `all` returns whether a predicate holds for every record of
+    /// the request.
     fn check_places(
         &self,
         all: impl Fn(&mut dyn FnMut(&NewRecord<'_>) -> bool) -> bool,
@@ -422,8 +429,11 @@ impl Publish<'_> {
     }
 
     /// Rejects an NDJSON body from an idempotent producer if it needs more batches than the broker
-    /// remembers per producer. If such a request failed partway and was retried, its first batches
-    /// would be rejected, and its last batches would never be stored.
+    /// remembers per producer.
+    ///
+    /// Such a request could not be retried after a partial failure. The broker would no longer
+    /// remember the first batches, and would reject them. The retry would stop there, so the
+    /// remaining batches would never be stored.
     fn check_repeatable(&self, batches: usize) -> ServiceResult<()> {
         if self.producer.is_none() || batches <= PRODUCER_BATCHES_MAX {
             return Ok(());

@@ -21,10 +21,11 @@ pub(super) struct Refusal {
     closes: bool,
 }
 
-/// Counts a request's connection, and checks the quotas of the topic that it writes to.
+/// Checks the connection limits for a request, counting its connection toward the tenant's quota.
+/// Also checks the quotas that apply to the topic that the request writes to.
 ///
 /// # Errors
-/// 429, 503 or 507; nothing was done.
+/// 429, 503 or 507. The request was not processed.
 pub(super) fn screen(
     service: &Service,
     cx: &Context,
@@ -69,8 +70,8 @@ impl Refusal {
     /// not know that nothing was stored.
     pub(super) async fn respond(self, request: Request) -> Response {
         let (head, body) = request.into_parts();
-        // Do not read the body if the client sent `Expect`, because that client sends its body only
-        // once the server starts reading.
+        // Do not read the body if the client sent an `Expect` header. Such a client waits for the
+        // server's permission before it sends the body, and reading would give that permission.
         if !head.headers.contains_key(header::EXPECT) {
             // If the body does not arrive in time, the same response is sent anyway.
             let _ =

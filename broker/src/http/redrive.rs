@@ -87,7 +87,7 @@ pub(crate) async fn redrive(
         .map(Json)
 }
 
-/// Writes a [`DeadLetterPage`].
+/// Serializes `listing` as the JSON of a [`DeadLetterPage`].
 fn write_page(group: &GroupId, listing: &Listing) -> Vec<u8> {
     let mut out = b"{\"group\":".to_vec();
     write_value(&mut out, group.as_str());

@@ -10,7 +10,8 @@ use std::collections::HashMap;
 use utoipa::openapi::path::Operation;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
-/// Declares the [`Route`] of handlers that share a path, each with the [`Requires`] of its method.
+/// Declares a [`Route`] from handlers that share a path. Each handler is written as
+/// `handler => Permission`, where `Permission` is the [`Requires`] variant that a caller needs.
 macro_rules! route {
     ($($($handler:ident)::+ => $requires:ident),+ $(,)?) => {
         $crate::http::route::Route::described(vec![$((
@@ -33,7 +34,7 @@ enum Handlers {
     Undescribed(&'static str, Box<MethodRouter<App>>),
 }
 
-/// The properties of a path. The methods of [`Route`] that set the flags describe them.
+/// The properties of a path. Each flag is documented at the [`Route`] method that sets it.
 #[derive(Clone, Debug)]
 pub(super) struct Properties {
     methods: Vec<(Method, Requires)>,
@@ -42,8 +43,8 @@ pub(super) struct Properties {
     pub(super) is_probe: bool,
     pub(super) is_on_probe_port: bool,
 
-    // The remaining properties affect only the OpenAPI document, and through it the query
-    // parameters that are accepted.
+    // The remaining properties affect only the generated OpenAPI document. That document also
+    // determines which query parameters the route accepts.
     pub(super) is_local: bool,
     pub(super) is_changed_by_controller: bool,
     pub(super) checks_owner: bool,
@@ -54,7 +55,8 @@ pub(super) struct Properties {
 }
 
 impl Properties {
-    /// The properties of a path that declares none. Every method requires an administrator.
+    /// The properties that apply to a path without declared properties. Every method requires an
+    /// administrator.
     pub(super) const DEFAULT: Self = Self {
         methods: Vec::new(),
         other_methods: Requires::Administrator,
@@ -95,7 +97,8 @@ impl Properties {
 }
 
 impl Route {
-    /// Declares annotated handlers that share their paths. See [`route!`].
+    /// Declares a route from handlers that have OpenAPI annotations and serve the same paths. See
+    /// [`route!`].
     pub(super) fn described(handlers: Vec<(UtoipaMethodRouter<App>, Requires)>) -> Self {
         let mut properties = Properties::DEFAULT;
         for ((_, described, _), requires) in &handlers {
@@ -163,15 +166,17 @@ impl Route {
         }
     }
 
-    /// Lets callers with this permission, instead of only administrators, get 405 for a method that
-    /// has no handler.
+    /// Sets the permission that is required for HTTP methods that have no handler on this path. A
+    /// caller with that permission gets 405 Method Not Allowed, and other callers are denied. By
+    /// default, an administrator is required.
     pub(super) fn other_methods(mut self, requires: Requires) -> Self {
         self.properties.other_methods = requires;
         self
     }
 
-    /// Writes forbidden changes to the audit log. This is for every route that changes anything
-    /// other than records and committed offsets.
+    /// Logs write requests to this route in the audit log if they are denied for lack of
+    /// permission. Set this on every route that changes anything other than records and committed
+    /// offsets.
     pub(super) fn audited(mut self) -> Self {
         self.properties.is_audited = true;
         self
@@ -189,49 +194,56 @@ impl Route {
         self
     }
 
-    /// Documents that the route responds from this process's state, so it is never unavailable.
+    /// Declares in the OpenAPI document that the route responds from this process's own state, and
+    /// therefore never returns `UNAVAILABLE`.
     pub(super) fn local(mut self) -> Self {
         self.properties.is_local = true;
         self
     }
 
-    /// Documents that changes go to the controller, and accept `timeout_ms`.
+    /// Declares in the OpenAPI document that the route's write requests are forwarded to the
+    /// controller, and that they accept the parameter `timeout_ms`.
     pub(super) fn changed_by_controller(mut self) -> Self {
         self.properties.is_changed_by_controller = true;
         self
     }
 
-    /// Documents that changes accept `owner_uid`, and fail for a topic with another owner.
+    /// Declares in the OpenAPI document that the route's write requests accept the parameter
+    /// `owner_uid`, and that they fail if the topic has a different owner.
     pub(super) fn checks_owner(mut self) -> Self {
         self.properties.checks_owner = true;
         self
     }
 
-    /// Documents that a request can name a partition that does not exist.
+    /// Declares in the OpenAPI document that a request can name a partition, and can therefore fail
+    /// with `PARTITION_NOT_FOUND`.
     pub(super) fn selects_partition(mut self) -> Self {
         self.properties.selects_partition = true;
         self
     }
 
-    /// Documents that changes with a body add records or partitions, and so can exceed a quota.
+    /// Declares in the OpenAPI document that the route's write requests with a body can fail with
+    /// `QUOTA_EXCEEDED`, because they add records or partitions to a tenant.
     pub(super) fn adds_to_tenant(mut self) -> Self {
         self.properties.adds_to_tenant = true;
         self
     }
 
-    /// Documents that changes that describe no body do not reject one either.
+    /// Declares in the OpenAPI document that the route's write requests ignore an unexpected body
+    /// instead of rejecting it. This applies to the requests that have no documented body.
     pub(super) fn ignores_body(mut self) -> Self {
         self.properties.ignores_body = true;
         self
     }
 
-    /// Adds to the description of changes what their annotations cannot express.
+    /// Sets a function that edits the OpenAPI description of the route's write requests. Use it for
+    /// details that the handlers' annotations cannot express.
     pub(super) fn amend_changes(mut self, amend: fn(&mut Operation)) -> Self {
         self.properties.amend_changes = Some(amend);
         self
     }
 
-    /// Returns the path template, and any older one that the route still serves.
+    /// Returns the route's path template, and any legacy path at which the route is still served.
     pub(super) fn paths(&self) -> Vec<&str> {
         match &self.handlers {
             Handlers::Described(handlers) => {

@@ -1,5 +1,6 @@
-//! The routes of the API. To add one, annotate its handler and add it here. The router, the
-//! middleware and the OpenAPI document all follow from that.
+//! The routes of the API. To add a route, give its handler an OpenAPI annotation and list the
+//! handler here. The router, the middleware's checks and the OpenAPI document are all derived from
+//! this list.
 
 use super::openapi::answers::one_or_many;
 use super::route::{Route, route};
@@ -49,7 +50,8 @@ fn records() -> Vec<Route> {
     ]
 }
 
-/// Returns the routes whose URL names no topic or group, so only the operation can authorize them.
+/// Returns the routes for consumers and workers. Their URLs name no topic or group, so the
+/// middleware checks only the token, and the operation itself checks the permissions.
 fn consumers() -> Vec<Route> {
     vec![
         route!(groups::subscribe => Token),
@@ -173,7 +175,8 @@ fn cluster_administration() -> Vec<Route> {
     routes.map(in_common).into()
 }
 
-/// Returns the routes for transactions, which their coordinators change, not the controller.
+/// Returns the admin routes for transactions. Unlike other admin changes, these are handled by the
+/// transaction's coordinator instead of the controller.
 fn transaction_administration() -> Vec<Route> {
     let routes = [
         route!(admin::transactions::list_transactions => Token),

@@ -195,7 +195,7 @@ fn depth(value: &serde_json::Value) -> usize {
     }
 }
 
-/// Reads a body as a publish does, and returns whether it was accepted.
+/// Parses a body in the same way as the publish handler, and returns whether the body was accepted.
 fn taken(headers: &HeaderMap, body: Vec<u8>) -> bool {
     let body = Bytes::from(body);
     let one = |record: &NewRecord<'_>| {

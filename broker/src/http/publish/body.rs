@@ -178,7 +178,7 @@ fn parse<'a>(
         .to_ascii_lowercase();
     match media.as_str() {
         "" | "application/json" => json(body, most),
-        // The default content type of `curl -d`.
+        // This is the default content type of `curl -d`, so try to parse the body as JSON anyway.
         "application/x-www-form-urlencoded" => {
             json(body, most).map_err(|error| match error.is_no_json() {
                 true => ServiceError::field("json_invalid", &["body"], FORM),
@@ -248,8 +248,8 @@ fn raw(kind: ValueKind, value: Cow<'_, [u8]>) -> NewRecord<'_> {
     }
 }
 
-/// Sets a record's key and headers from the request's HTTP headers. They must not contradict the
-/// body.
+/// Sets a record's key and headers from the request's HTTP headers. Fails if the body already gives
+/// the key or one of those headers a different value.
 fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> ServiceResult<()> {
     let fault = |name: &str, msg: &str| ServiceError::field("value_error", &["header", name], msg);
     let text = |name: &str, value: &'a HeaderValue| {

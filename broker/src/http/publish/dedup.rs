@@ -10,10 +10,11 @@ use pubsub_core::delay::records::Schedule;
 use pubsub_core::wire::client::PRODUCER_ID_HEADER;
 use pubsub_core::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
 
-/// Reads the key of a request.
+/// Reads the `Idempotency-Key` header of a request.
 ///
 /// # Errors
-/// 422 naming the header.
+/// 422 with the header's name, if the header is invalid, repeated, required but missing, or
+/// combined with a producer id.
 pub(super) fn idempotency_key(call: &Call) -> ServiceResult<Option<String>> {
     let mut query = call.query();
     let is_required = query.flag("dedup");
@@ -32,7 +33,8 @@ pub(super) fn idempotency_key(call: &Call) -> ServiceResult<Option<String>> {
     }
 }
 
-/// Rejects a binary batch that has a producer id.
+/// Rejects a binary batch that has a producer id, because a producer id cannot be combined with an
+/// idempotency key.
 pub(super) fn check_body(body: &Body<'_>) -> ServiceResult<()> {
     match body {
         Body::Batch { plain, .. } if plain.producer().is_some() => Err(with_producer()),

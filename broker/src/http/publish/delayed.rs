@@ -25,7 +25,7 @@ struct DelayTarget {
     schedule: Schedule,
     /// The id with which the records of the request can be cancelled.
     id: Uuid,
-    /// The version of an image that contains the target topic.
+    /// A version of the cluster metadata in which `topic` is known to exist.
     known_at: At,
 }
 
@@ -109,8 +109,9 @@ impl Publish<'_> {
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
 
-    /// Returns the destination in the internal topic. If that topic does not exist yet, has the
-    /// cluster create it and waits until it exists.
+    /// Returns where and when to store the request's delayed records. If the internal topic for
+    /// delayed records does not exist yet, this asks the cluster to create the topic, and waits
+    /// until it exists.
     async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;

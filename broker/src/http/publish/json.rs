@@ -69,9 +69,9 @@ struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 /// The records of a JSON body.
 #[derive(Debug)]
 pub(crate) enum JsonBody<'a> {
-    /// `{"key", "value", "headers"}`.
+    /// A single record, sent as an object with the fields `key`, `value` and `headers`.
     One(NewRecord<'a>),
-    /// `{"records": […]}`.
+    /// Several records, sent as `{"records": […]}`.
     Many(Vec<NewRecord<'a>>),
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>>
     Ok(JsonBody::Many(records.collect::<ServiceResult<_>>()?))
 }
 
-/// Parses one record from the line with this number.
+/// Parses one record from a line of an NDJSON body. `number` is the line number, for use in errors.
 ///
 /// # Errors
 /// The same as [`read_json`], with the line number.
@@ -233,9 +233,10 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 }
                 other => {
                     map.next_value::<IgnoredAny>()?;
-                    // Two kinds of unknown field are ignored: the position fields, so that a record
-                    // that was read can be republished as it is, and names that start with an
-                    // underscore, which some libraries add.
+                    // Two kinds of unknown field are ignored. The fields `partition`, `offset` and
+                    // `ts_ms` are ignored so that a record from a read response can be republished
+                    // unchanged. Names that start with an underscore are ignored because some
+                    // libraries add such fields.
                     if !matches!(other, "partition" | "offset" | "ts_ms") && !other.starts_with('_')
                     {
                         fields.unknown.get_or_insert(name);

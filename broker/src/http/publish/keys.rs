@@ -21,8 +21,9 @@ pub(super) fn checked_partition(
     body: &Body<'_>,
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
-    // Trust a client that declares the topic's partitioner. Its choice may differ from the broker's
-    // because it does not know of newly added partitions yet, which Kafka also allows.
+    // Skip the check for the default partitioner, and for a client that names both a partition and
+    // the topic's partitioner. Such a client may choose a different partition than the broker if it
+    // has not yet learned of newly added partitions. Kafka allows that too.
     if partitioner.is_default()
         || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
     {

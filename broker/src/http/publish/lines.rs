@@ -1,6 +1,8 @@
-//! NDJSON bodies, with one record per line. A body may hold a million records, and a parsed record
-//! takes several times the memory of its line. So all lines are parsed once for validation, and
-//! again, batch by batch, for publishing.
+//! Parses NDJSON bodies, which have one record per line.
+//!
+//! A body may hold a million records, and a parsed record takes several times the memory of its
+//! line. To save memory, the lines are therefore parsed twice. The first pass validates all lines,
+//! and the second pass parses one batch at a time for publishing.
 
 use crate::http::publish::json::{NewRecord, read_line};
 use crate::http::serve::call::without_mark;
@@ -8,7 +10,8 @@ use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::record::{FRAME_BYTES, HEADER_BYTES};
 
-/// The records of a body, split wherever a batch is full, regardless of their partitions.
+/// The records of an NDJSON body, divided into consecutive batches. A new batch starts when the
+/// current batch is full, regardless of which partitions the records belong to.
 #[derive(Debug, Default)]
 pub(crate) struct Lines<'a> {
     /// The parsed records of the first batch.
@@ -54,7 +57,8 @@ impl<'a> Lines<'a> {
                 + record.key.as_ref().map_or(0, |key| key.len())
                 + record.headers.len()
                 + record.value.len();
-            // A batch holds either Kafka records or plain ones.
+            // Records with a `kafka` field cannot share a batch with other records, so start a new
+            // batch whenever the kind of record changes.
             let is_kafka = record.kafka.is_some();
             let fits = std::mem::replace(&mut was_kafka, is_kafka) == is_kafka
                 && bytes + more <= BATCH_BYTES_MAX;

@@ -90,7 +90,8 @@ fn schedule(query: &mut Query<'_>) -> Option<Schedule> {
     let now_ms = crate::clock::trusted_ms();
     let msg = match time_meant(due_ms.into()) {
         _ if delay_ms.is_some() => "set either delay_ms or deliver_at_ms, not both".to_owned(),
-        // A value in seconds would be read as a time in 1970, and be due immediately.
+        // Reject a time that appears to be in another unit. For example, a value in seconds would
+        // be read as a time in 1970, and the records would be due immediately.
         Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => {
             format!("the time must be in milliseconds since 1970: you probably meant {ms}")
         }

@@ -107,7 +107,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Adds the trace context to a client-encoded batch. Other bodies get it in [`Self::build`].
+    /// Adds the request's trace context to the records of a binary batch. Any other kind of body is
+    /// returned unchanged, because [`Self::build`] adds the trace context to its records.
     pub(super) fn traced_body<'a>(&self, body: Body<'a>) -> Body<'a> {
         let Body::Batch { sent, plain } = &body else {
             return body;

@@ -16,7 +16,8 @@ use pubsub_core::trace::is_traceparent;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
-/// The trace context of a request, as members of a JSON object.
+/// The W3C trace context of a request. Each field is stored as `"name":"value"` text, ready to be
+/// inserted into a record's JSON headers.
 pub(super) struct Trace {
     parent: String,
     state: Option<String>,
@@ -64,11 +65,13 @@ impl Trace {
         })
     }
 
-    /// Returns a plain batch with the context in its records. Returns `None` if that would add
-    /// nothing, or make the batch too large.
+    /// Returns a copy of the uncompressed batch `plain`, with the trace context added to the
+    /// headers of its records. Returns `None` if no record would change, or if the batch would
+    /// become too large.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
-        // Use the batch size limits for delayed records, which are the lowest. A batch of ordinary
-        // size must not grow into a large batch, because older clients reject those.
+        // Apply the size limits for delayed batches to every batch, because they are the strictest
+        // limits. In addition, a batch of ordinary size must not grow beyond the ordinary limit,
+        // because older clients reject larger batches.
         let bytes_max = if plain.is_large() {
             DELAY_LARGE_BATCH_BYTES_MAX
         } else {

@@ -1,12 +1,12 @@
-//! Writes records as JSON directly from their frames, so that values are returned exactly as they
-//! were published.
+//! Writes records as JSON directly from their stored bytes, so that values are returned exactly as
+//! they were published.
 
 use base64::Engine;
 use pubsub_core::record::{FRAME_BYTES, Record, ValueKind, check_json_text};
 use serde::Serialize;
 
-/// How to treat line breaks between a value's tokens. JSON strings can't contain literal line
-/// breaks.
+/// How to write line breaks that occur between the tokens of a JSON value. Replacing them is safe,
+/// because a JSON string cannot contain a literal line break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
     /// Line breaks are kept.
@@ -15,8 +15,8 @@ pub(crate) enum Layout {
     Line,
 }
 
-/// Appends one record as a JSON object. Returns its size in a batch, which is what counts against a
-/// read quota.
+/// Appends one record to `out` as a JSON object. Returns the size that the record has in a binary
+/// batch, in bytes. That size is charged to the read quota.
 pub(crate) fn write_record(
     out: &mut Vec<u8>,
     partition: u32,
@@ -32,8 +32,8 @@ pub(crate) fn write_record(
     write_content(out, record, layout)
 }
 
-/// Appends a record's key, value and headers to an open JSON object, and closes it. Returns the
-/// record's size in a batch.
+/// Appends a record's key, value and headers to the unfinished JSON object in `out`, and closes the
+/// object. Returns the size that the record has in a binary batch, in bytes.
 pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layout) -> usize {
     out.extend_from_slice(b",\"key\":");
     match record.key.map(std::str::from_utf8) {
@@ -47,9 +47,9 @@ pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layo
     out.extend_from_slice(b",\"value\":");
     match record.kind {
         ValueKind::None => out.extend_from_slice(b"null"),
-        // Older brokers may store and forward a Kafka client's invalid JSON as if it were a JSON
-        // value. Write it as a string, because one such value would make the whole response
-        // unparsable.
+        // An older broker may have stored or forwarded a Kafka client's invalid JSON with the value
+        // kind `Json`. Write such a value as a string, because a single invalid value would make
+        // the whole response unparsable.
         ValueKind::Json if check_json_text(record.value).is_err() => {
             write_value(out, String::from_utf8_lossy(record.value));
         }

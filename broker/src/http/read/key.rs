@@ -53,7 +53,8 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
         )
         .is_some();
     query.finish()?;
-    // Decode the path here, because the router rejects keys that are not UTF-8.
+    // Decode the raw path here instead of using the router's path parameters, because the router
+    // rejects keys that are not UTF-8.
     let mut segments = call.uri.path().rsplit('/').map(percent_decode);
     let key = segments.next().unwrap_or_default();
     let topic = segments.nth(1).unwrap_or_default();

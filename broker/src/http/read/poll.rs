@@ -125,8 +125,8 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
     })
 }
 
-/// Writes the response directly from the record frames. Also returns the size of its records in
-/// bytes.
+/// Builds the poll response directly from the stored bytes of the records. Also returns the total
+/// size of the records in the response, in bytes.
 fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
     let Filled {
         pages,
@@ -158,7 +158,7 @@ fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) ->
     )
 }
 
-/// Estimates the length of a [`Polled`].
+/// Estimates the size of the JSON response, a [`Polled`], in bytes.
 fn capacity(pages: &[(Cursor, Page)], (records_max, bytes_max): (u32, usize)) -> usize {
     let sizes = pages.iter().map(|(_, page)| page.size());
     let (records, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
@@ -167,8 +167,9 @@ fn capacity(pages: &[(Cursor, Page)], (records_max, bytes_max): (u32, usize)) ->
     256 + 128 * pages.len() + (written * (bytes / records.max(1) + 80)).min(bytes_max)
 }
 
-/// Appends a [`Polled`] with at most `records_max` records and about `bytes_max` bytes, but at
-/// least one record if there is one. Returns the size of those records in bytes.
+/// Appends the JSON of a [`Polled`] response to `out`. The response has at most `records_max`
+/// records and about `bytes_max` bytes, but the first available record is always included. Returns
+/// the total size of the included records, in bytes.
 pub(crate) fn write_polled(
     out: &mut Vec<u8>,
     topic: &str,

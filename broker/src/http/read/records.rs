@@ -1,5 +1,5 @@
-//! `GET /topics/{topic}/records`: reads a partition by offset or time, without a committed offset.
-//! Brokers also read pages through this route.
+//! `GET /topics/{topic}/records`: reads a partition from a given offset or time, without using a
+//! committed offset. Brokers also use this route to read records from each other.
 
 use crate::http::read::json::{Layout, write_record};
 use crate::http::read::poll::{page_headers, write_polled};
@@ -56,8 +56,9 @@ fn accepts_large(headers: &HeaderMap) -> bool {
         .contains(LARGE_BATCH_MEDIA_TYPE)
 }
 
-/// Truncates a page before its first large batch, for a client that does not accept large batches
-/// and would treat them as corrupt.
+/// Truncates a page of records before its first large batch, which is a batch that exceeds
+/// `BATCH_BYTES_MAX`. This is for clients that do not accept large batches and would treat them as
+/// corrupt.
 ///
 /// # Errors
 /// 413 if the page starts with a large batch.
@@ -192,9 +193,9 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     })
 }
 
-/// Returns the response, and the size in bytes of the records that it contains as JSON, which
-/// counts against the read quota. For binary batches that size is 0, because they were already
-/// counted when they were read.
+/// Builds the response, and returns it with the number of bytes to charge to the read quota. For
+/// the JSON formats, that is the size of the records in the response. For binary batches it is 0,
+/// because they were already charged when they were read.
 fn respond(
     topic: &Topic,
     cursor: Cursor,
@@ -224,7 +225,8 @@ fn respond(
             }
             NDJSON
         }
-        // Requests for event streams were handled before any page was read.
+        // `Form::Events` does not occur here, because a request for an event stream is handled
+        // before any records are read.
         Form::Events | Form::Json => {
             let replica = page.replica;
             let limits = (wanted.records_max, wanted.bytes_max);

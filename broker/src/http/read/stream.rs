@@ -91,8 +91,8 @@ async fn answer(app: App, name: String, call: Call) -> ServiceResult<Response> {
     if let Some(partition) = wanted.only {
         topic.partition(partition)?;
     }
-    // A HEAD request must not join the group, because that would fence an open stream with the same
-    // consumer name.
+    // Respond to a HEAD request without joining the group. Joining would close any open stream that
+    // uses the same consumer name.
     if call.method == Method::HEAD {
         return Ok(events(Body::empty()));
     }

@@ -1,5 +1,5 @@
-//! Request extractors for handlers. The head is available immediately, and the body is read on
-//! demand.
+//! Request extractors for handlers. The method, URI and headers are available immediately, and the
+//! body is read on demand.
 
 use crate::auth::Principal;
 use crate::http::serve::encoding::decoded;
@@ -109,8 +109,9 @@ impl Call {
             head.extensions
                 .remove()
                 .unwrap_or(Context::new(Principal::Undecided, "http", None));
-        // Under a nested router the URI lacks its `/v1` prefix. That is harmless if the request is
-        // forwarded, because the same routes exist without the prefix.
+        // Under the nested router, `head.uri` lacks the `/v1` prefix. This is harmless even if the
+        // URI is used to forward the request to another broker, because every route also exists
+        // without the prefix.
         Self {
             method: head.method,
             uri: head.uri,

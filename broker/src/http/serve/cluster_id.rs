@@ -1,6 +1,6 @@
-//! Checks the cluster id in requests, and adds it to responses. An address that a client has
-//! learned may lead to a different cluster, for example through a tunnel or after a port was
-//! reused. That cluster must not act on the request.
+//! Checks the cluster id in requests, and adds the id to responses. A broker address that a client
+//! has learned may lead to a different cluster, for example through a tunnel or after a port was
+//! reused. The check prevents the wrong cluster from acting on the request.
 
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use http::{HeaderMap, HeaderValue};

@@ -4,8 +4,9 @@
 use http::Uri;
 use pubsub_core::wire::client::DOT_NAME_PREFIX;
 
-/// Replaces each prefixed `.` or `..` segment with its plain percent-encoding. That is the form
-/// that the router, the authorization checks and older brokers understand.
+/// Clients escape the names `.` and `..` in a path by adding `DOT_NAME_PREFIX`. This function
+/// replaces each such segment with `%2E` or `%2E%2E`, which is the form that the router, the
+/// authorization checks and older brokers understand.
 pub(crate) fn unescape(uri: &mut Uri) {
     if !uri.path().contains('%') {
         return;

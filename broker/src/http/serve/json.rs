@@ -48,7 +48,8 @@ pub(crate) fn json_fault(error: &serde_json::Error, at: &[&str]) -> ServiceError
         return ServiceError::field("json_invalid", at, format!("JSON decode error: {text}"));
     }
     if let Some(names) = text.strip_prefix("unknown field `") {
-        // The message lists the unknown field and then the known ones, each in backticks.
+        // The serde error message lists the unknown field first and then the known fields, each in
+        // backticks.
         let mut names = names.split('`').step_by(2);
         let field = names.next().unwrap_or_default();
         let known: Vec<&str> = names.filter(|name| !name.contains(' ')).collect();

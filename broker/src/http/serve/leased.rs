@@ -12,11 +12,13 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Marks a response that already holds a memory lease.
+/// Marks a response whose body already has a lease, which is a reservation in the broker's memory
+/// budget.
 #[derive(Clone, Copy)]
 struct HasLease;
 
-/// Returns a response that holds a lease.
+/// Builds a response whose body keeps `lease`, its reservation in the memory budget, until the body
+/// has been sent.
 pub(crate) fn leased(lease: Lease, media: &'static str, body: Vec<u8>) -> Response {
     let mut response = Response::new(Body::new(PiecesBody(lease.send(body))));
     response
@@ -26,15 +28,16 @@ pub(crate) fn leased(lease: Lease, media: &'static str, body: Vec<u8>) -> Respon
     response
 }
 
-/// Returns the length of a response if it is large and holds no memory lease, such as a list of
-/// many topics. Otherwise returns `None`.
+/// Returns the length of a response's body if the body is large and has no reservation in the
+/// memory budget. A list of many topics is an example. Otherwise returns `None`.
 pub(crate) fn unleased_bytes(response: &Response) -> Option<usize> {
     let length = usize::try_from(response.body().size_hint().exact()?).ok()?;
     (length > PIECE_BYTES && response.extensions().get::<HasLease>().is_none()).then_some(length)
 }
 
-/// Adds a lease to a large response that has none. If no memory is available, a read-only request
-/// gets 503 instead.
+/// Reserves memory for a large response that was built without a reservation. If the memory budget
+/// is exhausted, the response to a read-only request is replaced with 503. The response to any
+/// other request is always sent.
 pub(crate) async fn lease_late(
     memory: &Memory,
     connection: &Connection,

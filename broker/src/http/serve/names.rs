@@ -1,4 +1,4 @@
-//! Suggests the intended name for an unknown one.
+//! Suggests the name that a client probably meant when it sends an unknown parameter or field.
 
 /// The minimum Jaro-Winkler similarity at which a name counts as a possible typo of another.
 const SIMILAR: f64 = 0.8;

@@ -1,11 +1,13 @@
 //! Protection against cross-site requests. A web page from another origin can change nothing unless
-//! `PUBSUB_CORS_ORIGINS` lists that origin. CORS alone does not ensure this: it only hides
-//! responses, and browsers send form-like requests without a preflight.
+//! `PUBSUB_CORS_ORIGINS` lists that origin. CORS alone does not ensure this. It only hides the
+//! response from the page, and browsers send form-like requests without a preflight.
 //!
-//! A page can't set `Origin`, `Host` or `Sec-Fetch-Site`. It can set custom headers only if the
-//! broker's preflight response allows them, and the broker allows them only for listed origins and
-//! for the pages of other brokers. A foreign page therefore cannot forge the headers that proxies
-//! add, so they can be trusted. Requests between brokers have no `Origin`.
+//! The check relies on request headers that a foreign page cannot forge. No page can set `Origin`,
+//! `Host` or `Sec-Fetch-Site`. A page can set custom headers, such as those that proxies add, only
+//! if the broker's preflight response allows them. The broker allows custom headers only for listed
+//! origins and for the pages of other brokers.
+//!
+//! Requests between brokers have no `Origin` header, so the check does not apply to them.
 
 mod brokers;
 
@@ -83,8 +85,9 @@ impl Origins {
         }
         let host = host_of(uri, headers);
         if self.on_loopback && fits(origin, host) && !self.is_local_name(host) {
-            // DNS rebinding: a foreign name resolves to this machine, so the browser treats that
-            // site's page and the broker as the same origin.
+            // This may be a DNS rebinding attack, in which a foreign host name is made to resolve
+            // to this machine. The browser then treats the attacker's page and the broker as the
+            // same origin.
             return false;
         }
         match text("sec-fetch-site") {
@@ -119,7 +122,8 @@ impl Origins {
     }
 }
 
-/// Returns the name by which the browser knows the broker, unless a proxy changed it.
+/// Returns the host and port that the request is addressed to. This is the address that the browser
+/// used, unless a proxy has rewritten it.
 fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     uri.authority()
         .map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
@@ -135,8 +139,8 @@ fn fits(origin: &str, host: &str) -> bool {
     !host.is_empty() && bare(at) == bare(host)
 }
 
-/// Returns the first entry of a proxy header. It comes from the proxy that the browser connected
-/// to.
+/// Returns the first entry of a comma-separated header that proxies append to. That entry comes
+/// from the proxy that the browser connected to.
 fn first(list: &str) -> &str {
     list.split(',').next().unwrap_or_default().trim()
 }
@@ -188,9 +192,9 @@ mod tests {
         .allow(&Uri::from_static("/admin/topics"), &pairs.collect())
     }
 
-    /// A test case: the headers of a page's request, whether the request may make changes on a
-    /// broker that other machines can reach, and whether it may make changes on a loopback-only
-    /// broker.
+    /// A test case. The first field holds the headers of a web page's request. The second is
+    /// whether the request may make changes on a broker that other machines can reach. The third is
+    /// whether it may make changes on a broker that listens only on loopback.
     type Case = (&'static [(&'static str, &'static str)], bool, bool);
 
     #[test]
@@ -231,7 +235,8 @@ mod tests {
                 true,
                 true,
             ),
-            // `Sec-Fetch-Site` takes precedence.
+            // If `Sec-Fetch-Site` is present, it takes precedence over comparing `Origin` with
+            // `Host`.
             (
                 &[
                     ("origin", OWN),
@@ -268,7 +273,8 @@ mod tests {
                 true,
                 true,
             ),
-            // Proxies that change the host report the original one.
+            // A proxy that rewrites `Host` reports the original host in `X-Forwarded-Host` or
+            // `Forwarded`, and the origin is compared with that host.
             (&[("origin", APP), ("host", "upstream")], false, false),
             (
                 &[

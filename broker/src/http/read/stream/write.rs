@@ -14,9 +14,9 @@ use std::io::Write;
 
 /// How long a client waits before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 500;
-/// The reconnect delay, in milliseconds, for a client that was fenced by another client with the
-/// same name. It is longer than usual because the two clients would otherwise displace each other
-/// constantly.
+/// The reconnect delay, in milliseconds, for a client whose stream was closed because another
+/// client connected with the same consumer name. The delay is longer than usual, because the two
+/// clients would otherwise keep displacing each other in quick succession.
 const RETRY_FENCED_MS: u32 = 5_000;
 
 /// Writes an event.
@@ -28,7 +28,8 @@ fn event(kind: &str, stream: &Stream, data: &impl Serialize) -> Vec<u8> {
 fn id_line(stream: &Stream) -> String {
     let mut id = String::new();
     stream.write_id(&mut id);
-    // An empty id would reset the client's last event id.
+    // Omit the `id` line if the id is empty, because an empty id would reset the client's last
+    // event id.
     if id.is_empty() {
         id
     } else {
@@ -36,9 +37,9 @@ fn id_line(stream: &Stream) -> String {
     }
 }
 
-/// Returns a message that sets the client's last event id and reconnect delay, but contains no
-/// event. It lets the client resume without missing anything if the connection breaks before the
-/// first record.
+/// Returns a server-sent message without data, which only sets the client's last event id and
+/// reconnect delay. If the connection breaks before the first record, the client can resume from
+/// this id without missing any records.
 pub(super) fn place_mark(stream: &Stream) -> Vec<u8> {
     format!("retry: {RETRY_MS}\n{}\n", id_line(stream)).into_bytes()
 }

@@ -1,17 +1,19 @@
-//! Requests from pages that another broker of this cluster serves. The console fails over to
-//! another broker when the broker that served it is down. To a browser, each broker is a separate
-//! origin (with `pubsub local`, another port on this machine).
+//! Allows requests from web pages that another broker of this cluster serves. The console needs
+//! this, because it fails over to another broker when the broker that served it is down. To a
+//! browser, each broker is a separate origin. With `pubsub local`, for example, each broker has a
+//! different port on this machine.
 //!
 //! Such a page may read responses and make changes, like this broker's own page. The page's origin
 //! and the request's host must both be broker addresses from the committed metadata. This is safe
 //! because only someone who runs a broker can put an address into the metadata, and that person
-//! needs no web page to do harm. Addresses from discovery or gossip are not trusted. The exemption
-//! does not apply in three cases:
+//! could already do harm without a web page. Addresses from discovery or gossip are not trusted.
+//!
+//! The exemption does not apply in three cases:
 //! - The other broker's address has a path, because other programs then share its origin.
 //! - The request reached this broker under a name other than its own, such as a forwarded port or a
 //!   foreign name.
-//! - The origin is this broker's own address, because the browser itself reports whether that page
-//!   has the same origin.
+//! - The origin is this broker's own address. The ordinary same-origin check handles that case,
+//!   based on what the browser reports.
 
 use super::{Origins, fits};
 use axum::extract::Request;
@@ -20,8 +22,8 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use pubsub_core::wire::client::{BROKER_HEADER, REQUEST_ID_HEADER};
 
-/// The headers and methods that preflight responses allow. The console needs more than browsers
-/// permit without a preflight.
+/// The headers and methods that CORS preflight responses allow. They must be listed because the
+/// console uses headers and methods that browsers do not permit without a preflight.
 const HEADERS_TAKEN: &str = "content-type, last-event-id";
 const METHODS_TAKEN: &str = "GET, POST, PATCH, DELETE";
 /// How long browsers may cache a preflight response, in seconds.
