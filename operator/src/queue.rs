@@ -1,8 +1,9 @@
-//! The work queue that schedules passes over objects. This module does no IO, and takes the time as
-//! an argument.
+//! The work queue that schedules reconciliation passes. This module does no IO, and takes the time
+//! as an argument.
 //!
-//! Each object is queued at most once and has at most one pass running. A pass that is requested
-//! during another one runs after it. If an object is scheduled twice, the earlier time wins.
+//! Each object is queued at most once and has at most one pass running. If a pass is requested
+//! while the object is being reconciled, the new pass starts after the running pass ends. If an
+//! object is scheduled twice, the earlier time wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,13 +28,15 @@ impl<K> Default for Queue<K> {
 }
 
 impl<K: Ord + Clone> Queue<K> {
-    /// Schedules a pass at `at`, unless one is already scheduled earlier.
+    /// Schedules the reconciliation of `key` for the time `at`, unless it is already scheduled for
+    /// an earlier time.
     pub fn ask(&mut self, key: K, at: Instant) {
         let due = self.due.entry(key).or_insert(at);
         *due = at.min(*due);
     }
 
-    /// Takes the key that has been due for longest, if there is one and it is not being worked on.
+    /// Removes and returns the key that has been due for the longest time, and marks it as running.
+    /// Keys that are already running are skipped. Returns `None` if no other key is due.
     pub fn take(&mut self, now: Instant) -> Option<K> {
         let ready = self
             .due
@@ -95,8 +98,9 @@ pub fn jittered(usual: Duration, chance: f64) -> Duration {
     usual.mul_f64(2.0 / 3.0 + chance.clamp(0.0, 1.0) * 2.0 / 3.0)
 }
 
-/// Returns the time of an object's next pass. That is after `wait`, or at `stale_at` if that comes
-/// first, so that the status reports a stale observation in time.
+/// Returns when an object should be reconciled next. Normally that is after `wait`. If the last
+/// observation of the brokers becomes stale earlier, at `stale_at`, that time is returned instead,
+/// so that the object's status reports the staleness promptly.
 pub fn next_poll(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
     let usual = now + wait;
     stale_at

@@ -1,7 +1,8 @@
-//! One pass over one object: observe, plan, apply, observe again, write the status.
+//! Reconciles one `Topic` object once, which is called a pass. A pass observes the brokers, plans a
+//! change, applies it, observes the brokers again, and writes the object's status.
 //!
-//! Only timestamps carry over between passes. A pass continues any unfinished work that it finds,
-//! whether this operator or another one began it. Every step is idempotent.
+//! The only state that is kept between passes is timestamps. A pass continues any unfinished work
+//! that it finds, even if another operator began that work. Every step is idempotent.
 
 mod apply;
 mod definition;
@@ -31,9 +32,11 @@ use tracing::{debug, info, warn};
 
 /// The minimum interval between status writes that only update a topic's counters.
 const COUNTERS_INTERVAL: Duration = Duration::from_secs(30);
-/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
+/// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
+/// time is about this old.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
-/// The timeout for a pass. An API server that hangs must not block an object forever.
+/// The timeout for one reconciliation of an object. Without it, an API server that hangs would
+/// block the object forever.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Clients and state shared by all passes.
@@ -56,7 +59,8 @@ pub struct Context {
     pub cluster_id: watch::Sender<Option<String>>,
 }
 
-/// The input of a pass: one object, and the loop's state for it.
+/// The input of a reconciliation pass: one `Topic` object, and the state that the reconcile loop
+/// keeps for it.
 #[derive(Clone, Debug)]
 pub struct Job {
     /// The object.
@@ -75,18 +79,19 @@ pub struct Job {
     pub groups: Option<GroupsStatus>,
     /// When the object's current generation was first seen.
     pub generation_since: Instant,
-    /// When a broker that knows a controller was last observed for this object.
+    /// When this object's topic was last read from a broker that knew of a controller.
     pub observed_at: Option<Instant>,
-    /// When the counters in its status were last written.
+    /// When the counters in the object's status were last written.
     pub counters_at: Option<Instant>,
-    /// When its deletion began to wait for unavailable brokers, if it is waiting.
+    /// When the object's deletion began to wait for unavailable brokers. `None` if the deletion is
+    /// not waiting.
     pub held_up_since: Option<Instant>,
 }
 
 /// When to reconcile an object again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Again {
-    /// When something happens, or at the next resync.
+    /// When an event affects the object, or at the next periodic resync.
     Resync,
     /// Soon, because a change is in progress.
     Soon,
@@ -105,9 +110,10 @@ pub struct Done {
     pub again: Again,
     /// When the brokers were last observed for this object.
     pub observed_at: Option<Instant>,
-    /// When the counters in its status were last written.
+    /// When the counters in the object's status were last written.
     pub counters_at: Option<Instant>,
-    /// When its deletion began to wait for unavailable brokers, if it is waiting.
+    /// When the object's deletion began to wait for unavailable brokers. `None` if the deletion is
+    /// not waiting.
     pub held_up_since: Option<Instant>,
 }
 
@@ -119,8 +125,8 @@ struct Pass<'a> {
     name: String,
     me: Owner,
     observed: Option<Observed>,
-    /// Copied from the job's `held_up_since` only if this pass finds that the deletion is still
-    /// waiting for the brokers.
+    /// When the object's deletion began to wait for unavailable brokers. Each pass starts with
+    /// `None`, and carries over the time from `job` only if the deletion is still waiting.
     held_up_since: Option<Instant>,
     wrote: bool,
 }
@@ -178,7 +184,8 @@ pub async fn reconcile(context: &Context, job: Job) -> Done {
     let result = tokio::time::timeout(PASS_TIME_MAX, pass.run()).await;
     let again = match result {
         Ok(Ok(again)) => again,
-        // If the object was deleted or changed meanwhile, the watch will report that.
+        // The object was deleted or changed during the pass. This is not counted as an error,
+        // because the watch will deliver the change.
         Ok(Err(error)) if is_deleted_or_changed(&error) => {
             debug!(topic = %pass.me, %error, "object changed during reconciliation");
             Again::BackOff
@@ -246,7 +253,8 @@ impl Pass<'_> {
             return Err(Outcome::Unreachable(message));
         }
 
-        // Without a controller, the response may be arbitrarily stale.
+        // Count the observation as fresh only if the broker knows of a controller. Without a
+        // controller, the broker's response may be arbitrarily stale.
         if observed.controller {
             self.job.observed_at = Some(Instant::now());
         }
@@ -277,8 +285,8 @@ impl Pass<'_> {
         )
     }
 
-    /// Returns the topic's dead-letter topic, or the topic whose dead letters it holds, if that
-    /// exists.
+    /// Returns this topic's dead-letter topic or, if this topic is itself a dead-letter topic, its
+    /// source topic. Returns `None` if that topic does not exist.
     async fn companion(&self) -> Result<Option<TopicDescription>, CallError> {
         let Some(name) = namespaces::companion(&self.name) else {
             return Ok(None);
@@ -292,7 +300,8 @@ impl Pass<'_> {
         observed: &Observed,
         companion: Option<TopicDescription>,
     ) -> Result<Claim, kube::Error> {
-        // Only an owner in a watched namespace can be known to be gone.
+        // If another object owns the topic, check whether that object still exists. The operator
+        // can check this only in the namespaces that it watches.
         let other_owner = observed.owner().filter(|owner| owner.uid != self.me.uid);
         let owner_is_gone = match other_owner {
             Some(owner) if self.context.config.place.watched.contains(&owner.namespace) => {
@@ -301,8 +310,8 @@ impl Pass<'_> {
             Some(_) | None => false,
         };
 
-        // With tenancy, ignore rivals in other namespaces. Otherwise any namespace could block a
-        // topic name by declaring it first.
+        // With tenancy, ignore objects in other namespaces that declare the same topic. Otherwise
+        // any namespace could block a topic name by declaring it first.
         let tenancy = &self.job.tenancy;
         let foreign_rival = if tenancy.is_enabled() {
             None
@@ -324,8 +333,8 @@ impl Pass<'_> {
     /// Makes the brokers match the spec of an object that is not being deleted.
     async fn apply_spec(&mut self) -> Result<Found, kube::Error> {
         // Set the finalizer before contacting the brokers, because the object may be deleted while
-        // they are unavailable. The object lacks the finalizer if it was released, or if its policy
-        // was `Retain` until now.
+        // the brokers are unavailable. An object that has a topic can lack the finalizer if the
+        // `release` command removed it, or if the deletion policy has just changed from `Retain`.
         if departure::may_leave_a_topic(&self.topic) {
             self.set_finalizer(true).await?;
         }
@@ -351,9 +360,9 @@ impl Pass<'_> {
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
         debug!(topic = %self.me, ?plan, "planned");
 
-        // Without a controller, the observation may be stale, so the pass ends here unless it has a
-        // change to send. A change is safe to send, because the brokers apply it only if a
-        // controller is elected in time.
+        // If the cluster has no controller, the observation may be stale, so end the pass unless
+        // there is a change to send. Sending a change is safe, because the brokers apply it only if
+        // they elect a controller before the request times out.
         let sends_change =
             matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
         if !observed.controller && !sends_change {
@@ -362,8 +371,8 @@ impl Pass<'_> {
 
         if owns || matches!(plan, Plan::Nothing | Plan::Create(_) | Plan::Alter(_)) {
             // Set the finalizer before creating the topic, so that the topic is not orphaned if the
-            // object is deleted right afterwards. An object that owns its topic also gets the
-            // finalizer while a change has to wait.
+            // object is deleted right afterwards. An object that already owns its topic gets the
+            // finalizer too, even if the planned change cannot be applied yet.
             let needs_finalizer = departure::needs_finalizer(self.topic.spec.deletion_policy);
             self.set_finalizer(needs_finalizer).await?;
         }
@@ -415,7 +424,8 @@ impl Pass<'_> {
             return Found::new(no_controller(), Again::BackOff);
         }
 
-        // The observation decides, because a request that failed may still have been applied.
+        // Judge success by the state just observed and not by `failure`, because a request that
+        // failed may still have been applied.
         if plan(&self.topic.spec, &self.name, claim, &observed) == Plan::Nothing {
             return Found::new(Outcome::Settled, Again::Resync);
         }
@@ -425,7 +435,8 @@ impl Pass<'_> {
         })
     }
 
-    /// Publishes an Event for a refusal, unless the status already shows it.
+    /// Publishes a Kubernetes Event that explains why the object was refused, unless the object's
+    /// status already shows the same refusal.
     async fn report_refusal(&self, objection: Objection, message: &str) {
         let reason = status::objection(objection);
         let is_reported = self.topic.status.as_ref().is_some_and(|status| {
@@ -480,8 +491,9 @@ impl Pass<'_> {
         match status::compare(before, status) {
             status::Differs::None => false,
             status::Differs::Observation => {
-                // Renew at a random age of 50 to 100 percent of the limit, so that objects which
-                // were created together are not all written together.
+                // Rewrite the status when its observation time reaches a random age between 50 and
+                // 100 percent of `OBSERVATION_RENEWAL`. The randomness spreads out the writes for
+                // objects that were created together.
                 let age = jittered(OBSERVATION_RENEWAL * 3 / 4, rand::random());
                 status::is_overdue(before, now, age)
             }

@@ -1,9 +1,10 @@
-//! Removes the finalizer from all objects, so that they can be deleted without an operator, and
-//! marks them as unmanaged in their status.
+//! Removes the operator's finalizer from all objects, so that they can be deleted without an
+//! operator. It also marks the objects as unmanaged in their status.
 //!
 //! An administrator runs this as a command before uninstalling the operator. The operator also runs
-//! it when its own namespace is deleted. Kubernetes deletes a namespace's pods first, so the
-//! namespace would otherwise wait forever for Topics whose finalizers no operator removes.
+//! it when its own namespace is deleted. Kubernetes deletes a namespace's pods first, so no
+//! operator would be left to remove the finalizers, and the deletion of the namespace would never
+//! finish.
 
 use crate::config::{Installation, Watched};
 use crate::controller::watch::Kind;
@@ -27,26 +28,28 @@ use serde_json::json;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long the command keeps the Lease, so that a running operator stays inactive until the
-/// uninstallation has removed it. The Lease is not released earlier, because that operator would
-/// add the finalizers again. An operator of a later installation recognizes that it need not wait.
+/// How long the `release` command holds the Lease, which keeps a running operator inactive until it
+/// has been uninstalled. If that operator got the Lease back earlier, it would add the finalizers
+/// again. An operator of a later installation does not wait for this time, because it has a
+/// different service account.
 const HELD_OFF: Duration = Duration::from_secs(120);
 /// How long a running operator may take to notice that it lost the Lease. Its renewal interval is
 /// shorter than this.
 const NOTICED_AFTER: Duration = Duration::from_secs(4);
 /// The page size for listing objects.
 const PAGE: u32 = 500;
-/// The number of concurrent writes. A terminating operator has only seconds for all objects.
+/// The number of objects that are written concurrently. Concurrency is needed because an operator
+/// that is terminating has only seconds to update all objects.
 const WRITES_AT_ONCE: usize = 16;
-/// The time limit for marking objects as unmanaged. That is less important than letting the
-/// uninstallation continue.
+/// The time limit for marking objects as unmanaged in their status. Updating every status is less
+/// important than letting the uninstallation continue.
 const FAREWELL_TIME_MAX: Duration = Duration::from_secs(20);
 /// The timeout for checking whether the namespace is being deleted. A terminating operator must not
 /// hang.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Takes the Lease from any running operator, and releases all objects in the watched namespaces
-/// other than those in `except`.
+/// Takes the Lease from any running operator, and removes the finalizer from all objects in the
+/// watched namespaces. Namespaces in `except` are skipped.
 pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::Result<()> {
     let kube = kubernetes().await?;
     let identity = hold_off_identity(&place.identity);
@@ -166,8 +169,8 @@ async fn release_all(
             .buffer_unordered(WRITES_AT_ONCE)
             .collect()
             .await;
-        // If one write fails, that object keeps its finalizer, but the others on this page have
-        // already been released.
+        // Check for errors only after all writes for this page have finished. One failed write
+        // therefore does not keep the other objects on the page from losing their finalizers.
         for done in ended {
             released += u32::from(done?);
         }
@@ -204,7 +207,8 @@ async fn let_go(kube: &kube::Client, object: ObjectMeta) -> anyhow::Result<bool>
         .await
     {
         Ok(_) => Ok(true),
-        // The object was deleted or recreated meanwhile, so the original no longer needs releasing.
+        // The object was deleted, or deleted and recreated, after it was listed. The listed object
+        // no longer exists, so there is no finalizer to remove.
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(false),
         Err(error) => Err(error).with_context(|| format!("release Topic {namespace}/{name}")),
     }
@@ -218,7 +222,8 @@ async fn tell_all<K: Kind, S: Serialize>(
     except: &[String],
     farewell: fn(&K, Timestamp) -> Option<S>,
 ) -> Result<(), kube::Error> {
-    // An object from a newer version that cannot be parsed must not block the others.
+    // `DeserializeGuard` lets the listing succeed even if an object cannot be parsed, such as one
+    // written for a newer operator. Such an object is skipped.
     let api: Api<DeserializeGuard<K>> = objects(kube, namespace);
     let mut params = ListParams::default().limit(PAGE);
     loop {
@@ -254,8 +259,8 @@ async fn tell_all<K: Kind, S: Serialize>(
     }
 }
 
-/// Returns the final status for an object, or `None` if its current status has nothing that could
-/// become stale.
+/// Returns the status that marks a `Topic` object as no longer managed by an operator. Returns
+/// `None` if the object has no status, or if its status needs no change.
 fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     let before = topic.status.as_ref()?;
     let text = "no operator manages this object any more; the topic is unchanged";
@@ -270,9 +275,10 @@ fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     (compare(Some(before), &last) != Differs::None).then_some(last)
 }
 
-/// Returns whether a failed listing means that no Topics are left there. Deleting a namespace also
-/// deletes its Role (403), and deleting the CRD deletes all Topics (404). Such a failure must not
-/// block the release of other namespaces.
+/// Returns whether an error code from listing Topics means that there are no Topics left to list. A
+/// 403 for one namespace occurs when the namespace was deleted, together with the Role that granted
+/// access. A 404 occurs when the CRD was deleted, together with all Topics. These errors must not
+/// stop the removal of finalizers in other namespaces.
 fn is_gone(code: u16, namespace: Option<&str>) -> bool {
     code == 404 || code == 403 && namespace.is_some()
 }
@@ -386,8 +392,9 @@ mod tests {
                 true,
             ),
             ((StatusCode::FORBIDDEN, because("Other")), false),
-            // No permission to create a Lease, a Lease that already exists, and a successful
-            // creation.
+            // None of the remaining responses means that the namespace is being deleted: no
+            // permission to create a Lease (403), a Lease that already exists (409), and a
+            // successful creation.
             (refusal(403), false),
             (refusal(409), false),
             (

@@ -25,8 +25,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// How long a request to the brokers is retried. After that, the work queue schedules a retry, so
-/// that other objects get their turn.
+/// How long a request to the brokers is retried. After that time the reconciliation fails and is
+/// queued again, so that other objects can be reconciled in the meantime.
 const BROKER_DEADLINE: Duration = Duration::from_secs(5);
 /// The response and connect timeouts for observing a broker. They are short because another broker
 /// can serve the same request.
@@ -99,8 +99,8 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
     }
     if release::is_ending(&context.kube, place).await {
         info!("namespace is being deleted; removing the finalizers of all Topics");
-        // Keep the Lease, which is deleted with the namespace. Releasing it would only activate
-        // another operator that is also terminating.
+        // Do not release the Lease. It will be deleted with the namespace, and releasing it would
+        // only activate a standby operator that is terminating too.
         release::abandon(&context.kube, &place.watched, &[])
             .await
             .context("remove the finalizers of all Topics")?;
@@ -138,7 +138,8 @@ async fn act(
     stop: &CancellationToken,
 ) {
     let lost = CancellationToken::new();
-    // The tenants that were cached during an earlier term as Lease holder may be stale.
+    // Reset the cached tenants. If this operator held the Lease before, the tenants that it cached
+    // then may be stale by now.
     context
         .tenancy
         .send_replace(context.config.tenancy.is_none().then(Arc::default));
@@ -171,9 +172,10 @@ async fn act(
     };
     tokio::select! {
         () = &mut acting => {}
-        // The operator's namespace is being deleted, so abort the running passes. They may be
-        // waiting for brokers that are also terminating, and the operator may soon lose its
-        // permission to remove finalizers.
+        // The operator's namespace is being deleted, so abort the running reconciliations instead
+        // of waiting for them. They may be blocked on brokers that are terminating too. The
+        // operator must remove the finalizers quickly, because it may soon lose the permission to
+        // do so.
         () = ending => {
             lost.cancel();
             acting.await;

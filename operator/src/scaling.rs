@@ -1,9 +1,9 @@
-//! Manages the brokers' StatefulSet if the chart value `broker.managed` is set.
+//! Manages the brokers' StatefulSet if the Helm chart value `broker.managed` is set.
 //!
 //! In that case the chart renders the StatefulSet's manifest into a ConfigMap of the same name. The
-//! operator applies the manifest, but changes the replica count only as [`plan`] allows. Between
-//! passes it remembers only the cluster's [`identity`]. The reasons are in `docs/internals/adr`,
-//! "The operator applies the StatefulSet".
+//! operator applies the manifest, but changes the replica count only as [`plan`] allows. The only
+//! state that the operator keeps from one reconciliation to the next is the cluster's [`identity`].
+//! The reasons for this design are in `docs/internals/adr`, "The operator applies the StatefulSet".
 
 mod cluster;
 mod identity;
@@ -27,32 +27,36 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// The interval between passes when there is nothing to wait for.
+/// The interval between reconciliations of the StatefulSet while no change is in progress.
 const IDLE: Duration = Duration::from_secs(10);
-/// The interval between passes while waiting for the brokers or Kubernetes.
+/// The interval between reconciliations of the StatefulSet while the operator is waiting for the
+/// brokers or Kubernetes to finish a change.
 const BUSY: Duration = Duration::from_secs(2);
-/// The delay after an action. It bounds the request rate if a lagging broker makes the operator
-/// repeat the action.
+/// The delay before the next reconciliation after the operator has performed a scaling step. A
+/// broker with stale metadata can make the operator repeat the step, and this delay limits the rate
+/// of those requests.
 const NEXT: Duration = Duration::from_millis(200);
-/// The timeout for a pass. A connection to the API server can hang for minutes.
+/// The timeout for one reconciliation of the StatefulSet. Without a timeout, a connection to the
+/// API server could hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Loads the recorded cluster id at startup. Otherwise a Topic could be reconciled against the
-/// wrong cluster before the first scaling pass has loaded the id.
+/// Loads the id of the managed cluster from the status ConfigMap at startup. The scaling task loads
+/// the id too, but a `Topic` might be reconciled before that, and could then be applied to the
+/// wrong cluster.
 pub(crate) async fn load_cluster_id(context: &Context) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
     };
-    // Errors are ignored. Unmanaged brokers have no status ConfigMap, and after any other failure a
-    // later pass loads the id.
+    // Ignore errors. If the operator does not manage the brokers, the status ConfigMap does not
+    // exist. After any other failure, the scaling task loads the id later.
     let _ = tokio::time::timeout(IDLE, Report::open(context, name)).await;
 }
 
 /// Reconciles the StatefulSet until the future is dropped, which is safe at any point.
 ///
-/// `client` must use only its configured addresses. In a request to an address that it learned from
-/// a broker, it would send the id of whichever cluster responded last, which may be the wrong
-/// cluster.
+/// `client` must use only its configured addresses, and must not learn addresses from brokers. In a
+/// request to a learned address, the client sends the id of the cluster that responded last, which
+/// may be the wrong cluster.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;
@@ -69,7 +73,8 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
             warn!(reason, "the brokers' StatefulSet was not checked; retrying");
         }
         logged = failure;
-        // A timeout without a change just means that the next pass is due.
+        // Wait until the ConfigMap changes or the next reconciliation is due. Both cases continue
+        // the loop, so the result is ignored.
         let _ = tokio::time::timeout(passed.unwrap_or(BUSY), changes.next()).await;
         while changes.next().now_or_never().is_some() {}
     }
@@ -77,17 +82,19 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
 
 /// Runs one pass, and returns how long to wait before the next one.
 async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<Duration> {
-    // Read the StatefulSet before the ConfigMap, in case Helm is taking over the management of the
-    // StatefulSet again. Helm changes the ConfigMap first and the StatefulSet second. So either the
-    // ConfigMap already shows the handover, or the operator's write fails because the StatefulSet
-    // has changed since this read.
+    // Read the StatefulSet before the ConfigMap, so that the operator cannot overwrite the
+    // StatefulSet after Helm has taken back its management. Helm changes the ConfigMap first and
+    // the StatefulSet second. If Helm changed the StatefulSet before this read, the ConfigMap
+    // already shows that the operator must stop. If Helm changes it after this read, the operator's
+    // write fails with a version conflict.
     let live = statefulsets(context)
         .get_opt(name)
         .await
         .context("read the StatefulSet");
     let manifest = match maps(context).get(name).await {
         Ok(map) => Manifest::read(&map).transpose(),
-        // Installations without the chart have neither the ConfigMap nor the permission to read it.
+        // If Pubsub was installed without the Helm chart, the ConfigMap does not exist and the
+        // operator has no permission to read it.
         Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
         Err(error) => return Err(error).context("read the brokers' ConfigMap"),
     };
@@ -155,8 +162,8 @@ fn status_code(error: &anyhow::Error) -> Option<u16> {
     }
 }
 
-/// Returns what failed and why, without the dump of the whole response that the API client's errors
-/// contain.
+/// Returns a short message that states what failed and why. The Kubernetes client's errors contain
+/// a dump of the whole response, which the message omits.
 fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(kube::Error::Api(status)) => format!("{error}: {}", status.message),

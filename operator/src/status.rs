@@ -1,14 +1,17 @@
-//! Computes an object's status as a pure function of the observation, the pass's outcome and the
-//! previous status.
+//! Computes the status of a `Topic` object. The status is a pure function of the brokers' observed
+//! state, the outcome of the reconciliation, and the previous status.
 //!
-//! `Ready` is `True` only if that was observed, and becomes `Unknown` after a minute without an
-//! observation. A response from a broker that knows no controller does not count, because it may be
-//! arbitrarily stale. All conditions are present from the first write, so that `kubectl wait` never
-//! finds the list missing. A condition's transition time changes only when its status flips, but
-//! its message is always updated.
+//! The `Ready` condition is `True` only if the topic was observed to be ready. It becomes `Unknown`
+//! after a minute without an observation. A response from a broker that knows of no controller does
+//! not count as an observation, because it may be arbitrarily stale.
 //!
-//! If no operator runs, nothing sets `Unknown`. So the status also has the time of the last
-//! observation, which is renewed periodically even if nothing else changes.
+//! All conditions are present from the first write, so that `kubectl wait` never finds the list
+//! missing. A condition's transition time changes only when its status changes, but its message is
+//! always updated.
+//!
+//! If no operator is running, nothing changes `Ready` to `Unknown`. So that users can detect a
+//! stale status, the status also has the time of the last observation. That time is renewed
+//! periodically even if nothing else changes.
 
 mod conditions;
 mod topic;
@@ -39,11 +42,11 @@ pub enum Outcome {
     Settled,
     /// A change was requested, but the brokers do not report it yet.
     Pending(String),
-    /// The object is paused, and a change would otherwise be made.
+    /// The topic needs a change, but the change is not applied because the object is paused.
     Paused(String),
-    /// The object can't have the topic.
+    /// The object may not create or own the topic that it declares.
     Refused(Objection, String),
-    /// Nothing can be done for now.
+    /// The topic needs a change that cannot be applied until the given obstacle is removed.
     Waiting(Obstacle, String),
     /// The brokers refused a change.
     Rejected(String),
@@ -65,8 +68,8 @@ pub enum Outcome {
 pub struct Seen<'a> {
     /// The object, with its previous status.
     pub topic: &'a Topic,
-    /// The last observation in this pass, or `None` if no broker responded. It counts only if the
-    /// broker knew a controller.
+    /// The brokers' state as last observed in this pass, or `None` if no broker responded. The
+    /// state is treated as current only if the responding broker knew of a controller.
     pub observed: Option<&'a Observed>,
     /// The outcome of the pass.
     pub outcome: &'a Outcome,
@@ -89,8 +92,9 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
     };
     let conditions = TYPES.into_iter().zip(verdicts).map(condition).collect();
 
-    // An observation counts only if the broker knew a controller. `current` is `None` without such
-    // an observation, and `Some(None)` if the topic does not exist.
+    // Use the observation only if the responding broker knew of a controller, because it may
+    // otherwise be stale. `current` is `None` if there is no usable observation, and `Some(None)`
+    // if the topic was observed not to exist.
     let observed = seen.observed.filter(|observed| observed.controller);
     let current = observed.map(|observed| &observed.topic);
     let mut status = match (current, seen.outcome) {
@@ -99,14 +103,15 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
             TopicStatus::default()
         }
         (Some(Some(topic)), _) => topic::described(topic),
-        // Keep the ids of a lost topic. Otherwise its replacement would look like the object's
-        // first topic.
+        // The topic does not exist. Keep the previous topic id and cluster id, so that the operator
+        // can later recognize a newly created topic as the replacement of a lost topic.
         (Some(None), _) => TopicStatus {
             topic_id: before.topic_id.clone(),
             cluster_id: before.cluster_id.clone(),
             ..TopicStatus::default()
         },
-        // Keep the last observation. The conditions show that it is stale.
+        // The brokers' current state is unknown, so keep the fields of the previous status. The
+        // conditions, which are updated below, show that those fields are stale.
         (None, _) => before.clone(),
     };
 
@@ -137,8 +142,8 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
     status
 }
 
-/// Returns a condition with a status, reason and message. It keeps its time from `before` unless
-/// its status has changed.
+/// Builds a condition from a status, reason and message. If `before` has a condition of the same
+/// type with the same status, its transition time is kept. Otherwise the transition time is `now`.
 pub(crate) fn updated(
     before: &[Condition],
     type_: &str,
@@ -174,11 +179,14 @@ pub(crate) fn whole_seconds(at: Timestamp) -> Timestamp {
 pub enum Differs {
     /// The statuses are equal.
     None,
-    /// Only the observation time differs. This is written rarely.
+    /// Only the time of the last observation differs. Such a change is written to Kubernetes only
+    /// rarely.
     Observation,
-    /// Counters that change with every record differ. These are written periodically.
+    /// Only counters differ, such as high watermarks and lag. They change with every record, so
+    /// they are written to Kubernetes only periodically.
     Counters,
-    /// Fields that a user may be waiting for differ.
+    /// Fields other than counters and the observation time differ. A user may be waiting for such a
+    /// change, so it is written immediately.
     Facts,
 }
 
@@ -206,8 +214,9 @@ pub fn compare(before: Option<&TopicStatus>, now: &TopicStatus) -> Differs {
     }
 }
 
-/// Returns whether the observation time in the status must be renewed. That is the case if it is
-/// missing, at least `age` old, or at least `age` in the future because of a wrong clock.
+/// Returns whether the `last_observed` time in the status must be renewed. It must be renewed if it
+/// is missing or at least `age` old. It must also be renewed if it is at least `age` in the future,
+/// which a wrong clock can cause.
 pub fn is_overdue(before: Option<&TopicStatus>, now: Timestamp, age: Duration) -> bool {
     let written = before.and_then(|before| before.last_observed.as_ref());
     written.is_none_or(|written| now.duration_since(written.0).unsigned_abs() >= age)
@@ -223,16 +232,18 @@ fn without_counters(status: &TopicStatus) -> TopicStatus {
     status
 }
 
-/// Returns whether an object's status is still valid although this pass observed nothing. It must
-/// describe the current generation, and be based on an observation younger than `age_max`.
+/// Returns whether an object's existing status can be kept although this pass could not observe the
+/// brokers. The status must describe the object's current generation, and the last observation must
+/// be more recent than `age_max`.
 pub fn still_holds(
     topic: &Topic,
     outcome: &Outcome,
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
-    // A missing controller counts as a missing observation. A normal election then causes no status
-    // change, because it finishes long before the last observation becomes stale.
+    // Treat a cluster without a controller like unreachable brokers, so that the existing status is
+    // kept for a while. A normal controller election therefore does not change the status, because
+    // the election finishes long before the last observation becomes stale.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
 
     let status = topic.status.as_ref();

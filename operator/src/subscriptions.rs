@@ -38,14 +38,15 @@ use tracing::{debug, info, warn};
 
 /// The number of objects that are reconciled concurrently.
 const AT_ONCE: usize = 8;
-/// The timeout for reconciling one object. An API server that hangs must not block the others
-/// forever.
+/// The timeout for reconciling one object. Without it, a request to the API server that hangs would
+/// block the reconciliation of all other objects forever.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long to wait after a change, so that further changes are handled in the same pass.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// The delay between an observation becoming stale and the next pass.
+/// When the last observation of the brokers becomes stale, the objects are reconciled again after
+/// this short delay.
 const MOMENT: Duration = Duration::from_millis(50);
-/// The backoff while an object waits for a problem that may resolve by itself.
+/// The backoff between reconciliations while any object has a problem that may resolve by itself.
 const AGAIN: RetryPolicy = RetryPolicy {
     first: Duration::from_secs(1),
     cap: Duration::from_secs(30),
@@ -58,9 +59,9 @@ struct Entry {
     object: Arc<Subscription>,
     /// When the brokers were last observed for this object.
     observed_at: Option<Instant>,
-    /// When its status was last written.
+    /// When the object's status was last written.
     written_at: Option<Instant>,
-    /// Whether this operator has managed it.
+    /// Whether this operator has ever managed the object, as opposed to ignoring it.
     was_served: bool,
 }
 
@@ -68,8 +69,8 @@ struct Entry {
 pub(crate) struct Subscriptions {
     context: Arc<Context>,
     entries: BTreeMap<Key, Entry>,
-    /// Whether all objects have been listed. Until then, the older of two conflicting objects may
-    /// be unknown.
+    /// Whether all objects have been listed. Reconciliation waits until then, because a conflict
+    /// between two objects can be decided only if both are known.
     listed: bool,
 }
 
@@ -82,7 +83,8 @@ impl Subscriptions {
         }
     }
 
-    /// Runs until the future is dropped. Dropping it is safe, because every pass compares the
+    /// Keeps the brokers' work queue settings in sync with the `Subscription` objects until the
+    /// future is dropped. Dropping the future is safe, because every reconciliation compares the
     /// complete state.
     pub(crate) async fn follow(mut self) {
         let mut watch = Watch::start(&self.context.kube, &self.context.config.place.watched);
@@ -113,8 +115,8 @@ impl Subscriptions {
         }
     }
 
-    /// Records a watch event, and returns whether it requires a pass. This operator's own status
-    /// writes do not.
+    /// Records a watch event in the cache, and returns whether the event requires a reconciliation.
+    /// Events caused by this operator's own status writes do not require one.
     fn watched(&mut self, seen: Seen<Subscription>) -> bool {
         match seen {
             Seen::Object(object) => {
@@ -236,8 +238,8 @@ impl Subscriptions {
     }
 }
 
-/// Applies one object to the brokers and writes its status. Returns the updated entry, and whether
-/// the object is settled.
+/// Applies one object to the brokers and writes its status. Returns the object's key, its updated
+/// cache entry, and `false` if the reconciliation should be retried soon.
 async fn reconcile_one(
     context: Arc<Context>,
     key: Key,
@@ -268,7 +270,8 @@ async fn reconcile_one(
     };
     let settled = match tokio::time::timeout(PASS_TIME_MAX, reconcile_all).await {
         Ok(Ok(settled)) => settled,
-        // The object was deleted or recreated meanwhile, which the watch will report.
+        // The object was deleted or recreated during the reconciliation. No retry is needed,
+        // because the watch will deliver that change.
         Ok(Err(kube::Error::Api(status))) if [404, 409].contains(&status.code) => true,
         Ok(Err(error)) => {
             warn!(subscription = %key, %error, "API server refused the request or did not respond");
@@ -296,7 +299,8 @@ async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError>
                 topic = work.topic,
                 "settings applied to the brokers"
             );
-            // The settings can change the lag, for example by starting the group at the end.
+            // Read the group again, because the new settings can change its lag. For example, they
+            // may make the group start at the end of the topic.
             group = brokers.group(&wanted.group.name).await?;
             work
         }
@@ -331,8 +335,9 @@ async fn tell(
         .status
         .iter()
         .flat_map(|status| &status.conditions);
-    // If an ignored object has a status that this operator did not write, the operator of another
-    // Helm release manages the object. Leave that status alone.
+    // Do not overwrite the status of an object that this operator ignores, unless this operator
+    // wrote that status. Any other status was written by the operator of another Helm release,
+    // which manages the object.
     if is_ignored
         && !entry.was_served
         && conditions.any(|condition| condition.reason != NOT_A_TENANT)
@@ -352,7 +357,9 @@ async fn tell(
             apply_status(&api, &entry.object.metadata, &status).await?
         };
         entry.written_at = Some(Instant::now());
-        // Do not cache a newer generation. It must still look new when the watch delivers it.
+        // Cache the written object only if its generation is unchanged. A newer generation means
+        // that the spec was edited meanwhile. If it were cached here, its watch event would look
+        // like no change and would not trigger a reconciliation.
         if written.metadata.generation == entry.object.metadata.generation {
             entry.object = Arc::new(written);
         }
@@ -361,8 +368,8 @@ async fn tell(
     Ok(())
 }
 
-/// Returns the final status for an object that no operator will manage any more, unless the object
-/// already has it.
+/// Returns the status that marks a `Subscription` as no longer managed by an operator. Returns
+/// `None` if the object has no status, or already has this status.
 pub(crate) fn farewell(object: &Subscription, now: Timestamp) -> Option<SubscriptionStatus> {
     let text = "no operator manages this object any more; the group is unchanged";
     let last = status::status(

@@ -20,10 +20,11 @@ pub const TENANT_NOT_READY: &str = "TenantNotReady";
 pub struct Tenancy {
     /// The operator's namespace.
     pub home: String,
-    /// The namespaces that are served without being tenants. `None` if tenancy is disabled, in
-    /// which case all watched namespaces are served.
+    /// The namespaces that are not tenants but whose resources the operator still reconciles.
+    /// `None` if tenancy is disabled, in which case it reconciles all watched namespaces.
     pub plain: Option<Watched>,
-    /// The namespaces that have a `Tenant`, with the prefix once the brokers have accepted it.
+    /// The namespaces that have a `Tenant` object, each with the tenant's prefix. The prefix is
+    /// `None` until the brokers have accepted the tenant.
     pub tenants: BTreeMap<String, Option<String>>,
     /// The prefixes of tenants that were created through the API.
     pub unmanaged: Vec<String>,
@@ -32,15 +33,17 @@ pub struct Tenancy {
 /// How the operator treats the resources of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing<'a> {
-    /// Names are used as they are written.
+    /// The namespace is not a tenant. Its topic and group names are used as written, without a
+    /// prefix.
     Plain,
-    /// Names get this prefix.
+    /// The namespace is a tenant. Its topic and group names get this prefix.
     Tenant(&'a str),
-    /// The namespace has a `Tenant` that the brokers have not accepted yet. New resources are not
-    /// named until then, because names are permanent.
+    /// The namespace has a `Tenant` that the brokers have not accepted yet. New resources must wait
+    /// for that, because their names on the brokers need the tenant's prefix and cannot be changed
+    /// later.
     Pending,
-    /// The namespace is not served. Its resources are not applied to the brokers, and only get a
-    /// status that reports this.
+    /// The operator does not manage the namespace. The namespace's resources are not applied to the
+    /// brokers, and their status reports that they are ignored.
     Ignored,
 }
 
@@ -89,8 +92,10 @@ impl Tenancy {
         self.is_foreign_group(namespace, source_topic(topic))
     }
 
-    /// Returns whether a group belongs to another tenant. The operator's namespace may declare
-    /// resources for tenants that have no namespace.
+    /// Returns whether a group has the prefix of a tenant other than `namespace`.
+    ///
+    /// Tenants that were created through the API have no namespace. Their groups do not count as
+    /// foreign for the operator's own namespace, which may declare resources for those tenants.
     pub fn is_foreign_group(&self, namespace: &str, group: &str) -> bool {
         let others = self.tenants.iter().filter(|(other, _)| *other != namespace);
         let unmanaged = self.unmanaged.iter().filter(|_| namespace != self.home);

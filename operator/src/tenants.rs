@@ -1,8 +1,9 @@
-//! `Tenant` resources: applies them to the brokers, reports their usage, and publishes the
-//! [`Tenancy`] that all other tasks read.
+//! Applies `Tenant` resources to the brokers, reports their usage, and publishes the [`Tenancy`]
+//! that all other tasks read.
 //!
-//! A `Tenant` has no finalizer, so it can be deleted without an operator. A periodic sweep removes
-//! the brokers' tenants that no object declares. That deletes no topic.
+//! A `Tenant` has no finalizer, so it can be deleted without an operator. Instead, a periodic sweep
+//! removes tenants from the brokers once their object is gone. Removing a tenant does not delete
+//! its topics.
 
 mod plan;
 
@@ -34,7 +35,8 @@ use tracing::{debug, info, warn};
 
 /// Tenants that are reconciled concurrently.
 const CONCURRENCY: u16 = 8;
-/// The interval between sweeps, and therefore roughly how long a deleted tenant keeps its access.
+/// The interval at which tenants whose `Tenant` object was deleted are removed from the brokers. A
+/// deleted tenant keeps its access for about this long.
 const SWEEP: Duration = Duration::from_secs(2);
 /// The delay before retrying after a failure.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -136,7 +138,8 @@ async fn copy(
         )
         .await
     {
-        // The namespace does not exist yet, or is being deleted.
+        // Ignore the error if the tenant's namespace does not exist yet or is being deleted,
+        // because there is nowhere to put the copy.
         Err(kube::Error::Api(refusal)) if refusal.code == 404 || names_ending(&refusal) => Ok(()),
         written => written.map(drop),
     }
@@ -180,8 +183,9 @@ impl Tenants {
         });
         let status = plan::status(object, &verdict, Timestamp::now());
         let status = match &object.status {
-            // Skip writes that are not due. Each write triggers another reconciliation, and usage
-            // changes all the time, so writing every change would never end.
+            // Write the status only when a write is due. Each write triggers another
+            // reconciliation, and the tenant's usage changes all the time. Writing every change
+            // would therefore cause an endless loop.
             Some(before) if !plan::is_due(before, &status, config.resync / 2) => before,
             _ => {
                 apply_status(&Api::<Tenant>::all(kube.clone()), &object.metadata, &status).await?;
@@ -204,8 +208,9 @@ impl Tenants {
         let found = match admin.tenant(&name).await {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,
-            // If the tenant is already in force, a failed read must not be reported as a rejection
-            // of the tenant.
+            // The brokers have already accepted this tenant, as the prefix in its status shows.
+            // Return the failed read as an error, so that the status does not wrongly report that
+            // the brokers rejected the tenant.
             Err(error)
                 if object
                     .status
@@ -216,8 +221,9 @@ impl Tenants {
             }
             Err(error) => return refusal(error, None),
         };
-        // Consider topic owners only before the tenant exists. Afterwards they cannot be trusted,
-        // because members can write any owner into the tenant's topics.
+        // Fetch the owners of the topics only if the tenant does not exist on the brokers yet. Once
+        // it exists, the owners cannot be trusted, because the tenant's members can write any owner
+        // into the tenant's topics.
         let owners = if found.is_none() {
             self.context.brokers.owners().await?
         } else {
@@ -243,7 +249,8 @@ impl Tenants {
         }
     }
 
-    /// Sweeps periodically, and publishes the tenancy whenever it changes.
+    /// Periodically removes tenants from the brokers whose `Tenant` object is gone. Also publishes
+    /// the current set of tenants to the other tasks whenever it changes.
     async fn keep(
         &self,
         store: &Store<Object>,
@@ -262,7 +269,9 @@ impl Tenants {
                 _ = sweeps.tick() => match self.sweep(store).await {
                     Ok(found) if found != known => {
                         known = found;
-                        // If the channel is full, all objects are about to be reconciled anyway.
+                        // The brokers' tenants have changed, so trigger a reconciliation of all
+                        // `Tenant` objects. If the channel is full, such a reconciliation is
+                        // already pending.
                         let _ = drifted.try_send(());
                     }
                     Ok(_) => {}
@@ -291,14 +300,16 @@ impl Tenants {
         }
     }
 
-    /// Removes the tenants whose object is gone, and returns the others.
+    /// Removes tenants from the brokers whose `Tenant` object is gone. Returns the tenants that
+    /// remain on the brokers.
     async fn sweep(
         &self,
         store: &Store<Object>,
     ) -> Result<BTreeMap<String, wire::Tenant>, CallError> {
         let admin = self.brokers.admin();
         let found = admin.tenants().await?;
-        // An object that cannot be parsed keeps its tenant.
+        // An object that cannot be parsed has an unknown prefix (`None`). It still counts as
+        // declaring its tenant, so that tenant is not removed from the brokers.
         let prefix = |object: &Object| object.0.as_ref().ok().map(Tenant::prefix);
         let declared = store
             .state()
@@ -330,8 +341,8 @@ fn is_not_found(error: &CallError) -> bool {
         .is_some_and(|problem| problem.code() == ProblemCode::TenantNotFound)
 }
 
-/// Returns the verdict for a request that the brokers refused. `kept` is the version that stays in
-/// force.
+/// Returns the verdict for a `Tenant` whose request the brokers refused. `kept` is the earlier
+/// version of the tenant that the brokers still enforce, if any.
 fn refusal(error: CallError, kept: Option<TenantDescription>) -> Result<Verdict, CallError> {
     let Some(problem) = error.problem() else {
         return Err(error);

@@ -1,5 +1,6 @@
-//! `pubsub-operator zone`: copies a node's zone to a file, in an init container of a broker.
-//! Kubernetes labels pods with their zone only from version 1.35.
+//! The command `pubsub-operator zone`, which copies the zone of a Kubernetes node to a file. It
+//! runs in an init container of each broker. It is needed because Kubernetes versions before 1.35
+//! do not label pods with their zone.
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::Node;

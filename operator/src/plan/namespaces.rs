@@ -1,8 +1,10 @@
-//! Decides whether a namespace may acquire a topic. Records pass between namespaces only with the
-//! consent of the owner (`spec.transferTo`) or of the administrator. This module does no IO.
+//! Decides whether a namespace may acquire a topic. A topic's records move to another namespace
+//! only with the consent of the owner (`spec.transferTo`) or of the administrator. This module does
+//! no IO.
 //!
-//! A topic and its dead-letter topic are treated as a unit, because brokers copy records from the
-//! topic to the dead-letter topic, and a grant to read the topic also covers its dead letters.
+//! A topic and its dead-letter topic are treated as a unit, for two reasons. Brokers copy records
+//! from the topic to the dead-letter topic, and a grant to read the topic also covers its dead
+//! letters.
 
 use super::{Claim, Objection};
 use crate::owner::Assignment;
@@ -10,7 +12,8 @@ use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::ids::TopicName;
 use pubsub_core::wire::admin::TopicDescription;
 
-/// Returns the name of a topic's dead-letter topic, or of the topic whose dead letters it holds.
+/// Returns the name of a topic's companion. For an ordinary topic, that is its dead-letter topic.
+/// For a dead-letter topic, it is the source topic.
 pub fn companion(name: &str) -> Option<String> {
     let other = name
         .strip_suffix(DEAD_LETTERS)
@@ -18,10 +21,10 @@ pub fn companion(name: &str) -> Option<String> {
     TopicName::try_from(other.as_str()).is_ok().then_some(other)
 }
 
-/// Checks that the claiming object may create the topic `name`, or adopt it if it exists.
+/// Checks that the object in `claim` may create the topic `name`, or adopt the topic if it exists.
 ///
 /// # Errors
-/// Returns the objection, with a message that explains who can allow it.
+/// Returns the reason for the refusal, with a message that explains who can give the permission.
 pub(super) fn check(
     name: &str,
     topic: Option<&TopicDescription>,
@@ -44,8 +47,9 @@ pub(super) fn check(
         allowed(name, topic, claim)?;
     }
 
-    // The dead letters need their own check only if the topic comes into this namespace. Those
-    // without an owner follow their source topic, if that exists.
+    // Check the topic's dead-letter topic too, with two exceptions. No check is needed if the topic
+    // already belongs to this namespace. No check is needed either if the topic exists and its
+    // dead-letter topic has no owner, because both then belong to the same namespace.
     let is_in_namespace =
         assignment.is_some_and(|assignment| assignment.namespace == claim.me.namespace);
     let follows_source =
@@ -62,8 +66,8 @@ fn assignment(topic: &TopicDescription) -> Option<Assignment> {
     topic.config.owner.as_ref().and_then(Assignment::read)
 }
 
-/// Checks that the records of `holder`, which is the topic `name` or its companion, may go to the
-/// claiming object.
+/// Checks that the object in `claim` may take over the records of the topic `holder`. `holder` is
+/// either the topic `name` itself, or that topic's dead-letter topic or source topic.
 fn allowed(
     name: &str,
     holder: &TopicDescription,

@@ -375,8 +375,8 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
         ..claim()
     };
     let advice = |claim: &Claim| format!("{:?}", planned(&spec(), claim, &owned_by(&older)));
-    // The same operator manages both objects, so deleting the older one leaves the topic to this
-    // one.
+    // With the claim `ours`, one operator manages both objects. The message must therefore state
+    // that the topic is kept for the younger object when the older object is deleted.
     assert!(
         advice(&ours).contains("the topic stays"),
         "{}",
@@ -391,7 +391,8 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
 
 #[test]
 fn an_object_of_the_same_second_does_not_take_a_topic_from_the_one_that_has_it() {
-    // The other object's UID sorts before the holder's.
+    // Both objects were created in the same second. The challenger's UID sorts before the current
+    // owner's UID, so a tie-break by UID alone would take the topic from its owner.
     let holder = owner("zz", 10, 1);
     let claim = Claim {
         rival: Some(holder.clone()),
@@ -426,7 +427,8 @@ fn an_owner_that_is_gone_counts_as_none() {
         objection(&planned(&never, &gone, &owned_by(&older))),
         Some(Objection::ExistsUnmanaged)
     );
-    // An earlier object with the same name, which was deleted and recreated.
+    // The stored owner has the same name as the claiming object but a different UID, which means
+    // that the object was deleted and recreated.
     let earlier = Owner {
         uid: "old".to_owned(),
         ..owner("me", 1, 7)

@@ -10,7 +10,8 @@ use pubsub_core::wire::error::ProblemCode;
 use tracing::{info, warn};
 
 impl Pass<'_> {
-    /// Creates the topic. Returns an outcome only if that failed.
+    /// Creates the topic. Returns `None` on success, or the outcome of the pass if the request
+    /// failed.
     pub(super) async fn create(&mut self, request: &TopicCreation) -> Option<Found> {
         let options = options(&self.topic.spec, &[]);
         let request = request
@@ -22,7 +23,8 @@ impl Pass<'_> {
             Err(error) => return Some(self.refused(&error)),
         };
         if !created.created {
-            // The topic was created concurrently. The next observation shows its owner.
+            // The topic was created concurrently, so there is no creation to report. The next
+            // observation of the brokers will show which object owns the topic.
             return None;
         }
 
@@ -31,8 +33,8 @@ impl Pass<'_> {
         None
     }
 
-    /// Publishes the Event for a topic that was created. It is a warning if the object had a topic
-    /// before, because that topic's records are gone.
+    /// Publishes a Kubernetes Event that reports the creation of the topic. If the object already
+    /// had a topic earlier, the Event is a warning, because the earlier topic's records are lost.
     async fn report_creation(&self) {
         let before = self.topic.status.as_ref();
         let old_cluster = before.and_then(|status| status.cluster_id.as_deref());
@@ -69,7 +71,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Changes the topic. Returns an outcome only if that failed.
+    /// Changes the topic. Returns `None` on success, or the outcome of the pass if the request
+    /// failed.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
         let options = options(&self.topic.spec, &change.differences);
         let patch = change

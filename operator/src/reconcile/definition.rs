@@ -7,8 +7,9 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::{Api, CustomResourceExt, Resource};
 use std::time::Duration;
 
-/// How far an API server's discovery document may lag behind a CRD. It is updated from a watch,
-/// usually within milliseconds.
+/// The maximum time until a change to a CRD appears in the API server's discovery document, which
+/// lists the available resource types. The API server updates the document from a watch, usually
+/// within milliseconds.
 const DISCOVERY_LAG_MAX: Duration = Duration::from_secs(3);
 
 impl Pass<'_> {
@@ -17,13 +18,15 @@ impl Pass<'_> {
         let api: Api<CustomResourceDefinition> = Api::all(self.context.kube.clone());
         let deleted = match api.get_metadata(Topic::crd_name()).await {
             Ok(definition) => {
-                // If a CRD is removed by force, its objects stay in etcd and reappear when it is
-                // installed again.
+                // A CRD that was created after this object's deletion has been reinstalled, so the
+                // earlier CRD was deleted. This happens when a CRD is removed by force: its objects
+                // stay in etcd, and reappear when the CRD is installed again.
                 let is_reinstalled = definition.metadata.creation_timestamp
                     >= self.topic.metadata.deletion_timestamp;
                 Ok(is_reinstalled || definition.metadata.deletion_timestamp.is_some())
             }
-            // By default the operator has no cluster-wide permissions.
+            // Reading a CRD needs a cluster-wide permission, which the operator lacks by default.
+            // Fall back to the API server's discovery document.
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 self.is_terminating_in_discovery().await
             }
@@ -36,11 +39,13 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns whether the API server's discovery document shows the CRD as terminating or gone.
-    /// Every account may read that document, which omits the verb `create` for a terminating CRD.
+    /// Returns whether the API server's discovery document shows that the CRD is being deleted or
+    /// is gone. While a CRD is being deleted, the document omits the verb `create` for its
+    /// resource. Every account may read the document.
     async fn is_terminating_in_discovery(&self) -> Result<bool, kube::Error> {
-        // Wait for the discovery document to catch up. The wait counts from when the deletion was
-        // first seen as a new generation, so objects that are deleted together wait only once.
+        // The API server's discovery document lags behind the CRD, so wait for it to catch up. The
+        // wait is measured from when the operator first saw this object's deletion. Objects that
+        // are deleted together therefore wait at the same time, instead of one after another.
         tokio::time::sleep_until(self.job.generation_since + DISCOVERY_LAG_MAX).await;
 
         let served = self

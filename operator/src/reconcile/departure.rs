@@ -28,9 +28,11 @@ pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     }
 }
 
-/// Returns whether an object has had a topic that must be deleted with it. An object that never had
-/// a topic needs no finalizer until the brokers respond. An earlier finalizer would only delay the
-/// object's deletion.
+/// Returns whether an object has had a topic, and has a deletion policy that deletes the topic with
+/// the object.
+///
+/// An object that never had a topic needs no finalizer until the brokers respond. Adding the
+/// finalizer before then would only delay the object's deletion.
 pub(super) fn may_leave_a_topic(topic: &Topic) -> bool {
     topic.had_topic() && needs_finalizer(topic.spec.deletion_policy)
 }
@@ -45,8 +47,8 @@ enum Ownership {
     /// The responding broker does not have the topic. That broker may be lagging, so the controller
     /// has to confirm this.
     Missing,
-    /// The responding broker reports that the object does not own the topic. That broker knows no
-    /// controller, so its response may be stale.
+    /// According to the responding broker, the object does not own the topic. However, that broker
+    /// knows of no controller, so its response may be stale.
     Unsure,
 }
 
@@ -79,8 +81,9 @@ impl Pass<'_> {
         if let Some(heir) = self.job.heir.clone()
             && self.stays(&heir).await?
         {
-            // No request to the brokers is needed. The heir will find that the topic's owner is
-            // gone, and adopt the topic.
+            // Hand the topic over to `heir`, another object that declares it. This needs no request
+            // to the brokers. When `heir` is reconciled, it will find that the topic's owner no
+            // longer exists, and will adopt the topic.
             info!(topic = %self.me, %heir, "topic is handed over to another object");
             let text = format!(
                 "topic {} is not deleted: Topic {heir} declares it too",
@@ -119,7 +122,8 @@ impl Pass<'_> {
             }
             Ownership::Missing => match self.context.brokers.confirmed(&self.name).await {
                 Ok(None) => return self.let_go().await,
-                // The topic exists after all, and the next pass will observe it.
+                // The controller has the topic, although the observed broker did not. Retry soon,
+                // so that the next pass can observe the topic and its owner.
                 Ok(Some(_)) => {
                     let text = "the topic was first seen only a moment ago".to_owned();
                     return Ok(Some(Found::new(Outcome::Deleting(text), Again::Soon)));
@@ -163,9 +167,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Assigns the topic's dead-letter topic to this namespace if it has no owner. The dead-letter
-    /// topic outlives the source topic, and without the source topic nothing would show which
-    /// namespace it belongs to.
+    /// Assigns the topic's dead-letter topic to this object's namespace, if the dead-letter topic
+    /// has no owner. An unowned dead-letter topic belongs to the namespace of its source topic, and
+    /// that information would be lost once the source topic is deleted.
     async fn keep_dead_letters(&self) -> Result<(), CallError> {
         let owner = self.me.left_behind(&self.context.config.place.namespace);
         if owner.is_none() || self.name.ends_with(DEAD_LETTERS) {
@@ -231,8 +235,9 @@ impl Pass<'_> {
             return self.let_go().await;
         }
         let deadline = self.context.config.deletion_deadline;
-        // The deadline does not count from the object's deletion, because the object may have
-        // waited a long time for its topic to become empty while the brokers were healthy.
+        // Measure the deadline from when the brokers became unavailable, not from when the object
+        // was deleted. With `DeleteIfEmpty`, the object may already have waited a long time for its
+        // topic to become empty while the brokers were healthy.
         if since.elapsed() >= deadline {
             let text = format!(
                 "{what}, and the topic could not be deleted for {} s; the finalizer was removed, and topic {} still exists if its \
@@ -373,7 +378,8 @@ mod tests {
             let context = Context { kube, ..cut_off() };
             let mut leaving = going(object("t", 1));
             leaving.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
-            // The watch cache still shows the heir as it was a moment ago.
+            // The job names `heir` as the next owner of the topic. This simulates a watch cache
+            // that may be out of date, so the pass must check with the API server.
             let known = Job {
                 heir: Owner::of(&object("heir", 1)),
                 ..job(leaving)
@@ -404,7 +410,9 @@ mod tests {
             (observed(None), Ownership::Missing),
             (blind(observed(None)), Ownership::Unsure),
             (blind(owned(None)), Ownership::Unsure),
-            // The controller checks the owner again before it deletes the topic.
+            // Even without a controller, a topic that appears to belong to the object counts as
+            // `Ours`. That is safe, because the controller checks the owner again before it deletes
+            // the topic.
             (blind(owned(Some(&mine))), Ownership::Ours),
         ] {
             assert_eq!(Ownership::of(&seen, &mine.uid), standing, "{seen:?}");

@@ -1,4 +1,4 @@
-//! A pass's requests to the API server.
+//! The requests that a reconciliation pass sends to the Kubernetes API server.
 
 use super::Pass;
 use crate::crd::{FINALIZER, Topic, TopicStatus};
@@ -31,8 +31,9 @@ impl Pass<'_> {
         self.is_there(owner, |_| true).await
     }
 
-    /// Like [`Pass::exists`], but also requires that the object is not being deleted. The watch
-    /// cache can lag briefly, which matters when all objects of a namespace are deleted at once.
+    /// Like [`Pass::exists`], but also requires that the object is not being deleted. This queries
+    /// the API server, because the watch cache can lag briefly. The lag matters when all objects of
+    /// a namespace are deleted at once.
     pub(super) async fn stays(&self, owner: &Owner) -> Result<bool, kube::Error> {
         self.is_there(owner, |found| found.deletion_timestamp.is_none())
             .await
@@ -65,8 +66,8 @@ impl Pass<'_> {
             finalizers.push(FINALIZER.to_owned());
         }
 
-        // The resource version ensures that finalizers which others added meanwhile are not
-        // overwritten.
+        // Include the resource version, so that the patch fails instead of overwriting finalizers
+        // that another client has added in the meantime.
         let patch = json!({"metadata": {
             "resourceVersion": self.topic.metadata.resource_version,
             "uid": self.topic.metadata.uid,
@@ -184,8 +185,9 @@ pub(crate) fn names_ending(refusal: &kube::core::Status) -> bool {
 
 fn event(type_: EventType, reason: &str, note: &str) -> Event {
     let note = &note[..note.floor_char_boundary(NOTE_BYTES_MAX)];
-    // The recorder ignores the note when it decides whether an Event repeats an earlier one, but it
-    // does compare the action. The action therefore includes a hash of the note.
+    // Put a hash of the note into the action, so that Events with different notes are not merged.
+    // The recorder detects repeated Events by comparing fields such as the action, but it ignores
+    // the note.
     let mut hasher = DefaultHasher::new();
     note.hash(&mut hasher);
     Event {

@@ -1,8 +1,10 @@
-//! Decides whether an object's namespace is served, and which name its topic has on the brokers.
+//! Decides whether the operator manages an object's namespace, and which name the object's topic
+//! has on the brokers.
 //!
-//! The name is written to the status before the topic is created. Once the status also has the
-//! topic's id, the name is final. Topics cannot be renamed, so a new or changed prefix must never
-//! separate an object from its records.
+//! The name is written to the object's status before the topic is created. Once the status also has
+//! the topic's id, the name is final. Topics cannot be renamed, so an object must keep using that
+//! name even if its tenant's prefix is added or changed later. Otherwise the object would lose its
+//! records.
 
 use super::kubernetes::apply_status_if_unchanged;
 use super::{Again, Found, Pass};
@@ -57,7 +59,8 @@ fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
 }
 
 impl Pass<'_> {
-    /// Determines the topic's name. Returns a result if the pass ends here.
+    /// Determines the topic's name on the brokers. Returns `None` if the reconciliation can
+    /// continue with the current name, or the outcome if the reconciliation must end here.
     pub(super) async fn settle_name(&mut self) -> Result<Option<Found>, kube::Error> {
         let refused = |objection, message| {
             Ok(Some(Found::new(
@@ -101,8 +104,9 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Returns whether the namespace is about to get a prefix. A `Tenant` that was applied together
-    /// with this object may not have come through the watch yet.
+    /// Returns whether the object must wait because its namespace is about to become a tenant and
+    /// get a prefix. This may query the API server, because the watch may not yet have delivered a
+    /// `Tenant` that was applied together with this object.
     async fn awaits_tenant(&self) -> Result<bool, kube::Error> {
         let tenancy = &self.job.tenancy;
         let namespace = &self.me.namespace;
@@ -133,7 +137,8 @@ impl Pass<'_> {
                     return Err(super::no_controller());
                 }
 
-                // The first of the two topics that has an owner decides.
+                // Use the owner of the topic itself. If the topic has no owner and is a dead-letter
+                // topic, the next iteration uses the owner of its source topic.
                 let Some(owner) = observed.topic.and_then(|topic| topic.config.owner) else {
                     continue;
                 };
@@ -147,8 +152,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Records the name and ends the pass, so that the next pass knows the other objects that
-    /// declare this name.
+    /// Writes the topic's new name to the object's status, and ends the pass. The next pass then
+    /// starts with the list of other objects that declare the same name.
     async fn rename(&mut self, name: String) -> Result<Found, kube::Error> {
         let outcome = Outcome::Pending(format!("the topic is named {name} on the brokers"));
         let mut status = self.status_without_brokers(&outcome);

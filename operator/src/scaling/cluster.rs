@@ -14,7 +14,8 @@ use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 /// that the broker can still report why a change failed.
 const CHANGE_TIMEOUT_MS: u32 = 8_000;
 
-/// One cluster behind the configured addresses.
+/// A client for one specific Pubsub cluster, identified by `id`, that is reached through the
+/// configured broker addresses.
 pub(super) struct Cluster {
     pub(super) id: String,
     transport: Transport,

@@ -1,6 +1,6 @@
-//! Identifies the Pubsub cluster that a StatefulSet runs. This is needed because the Service might
-//! also route to brokers that have formed a second cluster. Such a cluster knows nothing about the
-//! brokers that hold the records.
+//! Identifies the Pubsub cluster that a StatefulSet runs. The operator needs this identity because
+//! the brokers' Service might also route to brokers that have formed a second cluster by mistake.
+//! That second cluster knows nothing about the brokers that hold the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const ID: &str = "clusterId";
 const CLAIMS: &str = "clusterClaims";
 
-/// A cluster, and the volumes on which it was seen.
+/// The id of a Pubsub cluster, and the persistent volume claims that its brokers were using.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) id: String,
-    /// The UIDs of the claims of its brokers.
+    /// The UIDs of the persistent volume claims of the cluster's brokers.
     pub(super) claims: BTreeSet<String>,
 }
 
@@ -37,8 +37,9 @@ impl Identity {
     }
 }
 
-/// Checks that the responding cluster is the one that the StatefulSet runs. A different cluster is
-/// accepted only if none of the recorded cluster's claims still exist.
+/// Checks that the responding cluster is the `recorded` cluster, which the StatefulSet runs. A
+/// different cluster is accepted only if all persistent volume claims of the recorded cluster have
+/// been deleted.
 ///
 /// `claims` maps the UIDs of the existing claims to their names.
 pub(super) fn check(

@@ -23,7 +23,8 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    /// Returns `None` if the operator does not manage the StatefulSet.
+    /// Parses the Helm chart's ConfigMap. Returns `None` if the ConfigMap states that the operator
+    /// does not manage the StatefulSet.
     pub(super) fn read(map: &ConfigMap) -> anyhow::Result<Option<Self>> {
         let text = |key: &str| {
             map.data
@@ -77,8 +78,10 @@ impl Manifest {
         object
     }
 
-    /// Returns the object to apply to the live StatefulSet. It keeps the live claim template, which
-    /// is immutable, and the live resource version, so that the write fails if `live` is outdated.
+    /// Returns the object to apply in order to update the `live` StatefulSet. The object keeps the
+    /// volume claim template of `live`, because that template is immutable. It also keeps the
+    /// resource version of `live`, so that the write fails if the StatefulSet has changed since it
+    /// was read.
     pub(super) fn update(&self, live: &Value, replicas: u32) -> Value {
         let restarted_at =
             live["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT].as_str();
@@ -90,12 +93,14 @@ impl Manifest {
         object
     }
 
-    /// Returns whether only one of the manifest and the live StatefulSet has persistent volumes.
+    /// Returns whether applying the manifest to the `live` StatefulSet would turn persistent
+    /// volumes on or off.
     pub(super) fn changes_persistence(&self, live: &Value) -> bool {
         claim_template(&self.object).is_null() != claim_template(live).is_null()
     }
 
-    /// Returns whether new claims would differ from those that the live StatefulSet creates.
+    /// Returns whether the manifest's volume claim template differs from the template of the `live`
+    /// StatefulSet in size, annotations, access modes or storage class.
     pub(super) fn changes_claims(&self, live: &Value) -> bool {
         let essence = |object: &Value| {
             let template = claim_template(object);
@@ -122,10 +127,12 @@ pub(super) fn count(value: &Value) -> Option<u32> {
     value.as_u64().and_then(|count| u32::try_from(count).ok())
 }
 
-/// Returns `managedFields` in which the fields set by the StatefulSet's original installer are
-/// reassigned to [`INSTALLER`]'s server-side apply, or `None` if they already belong to it. Without
-/// this reassignment, a setting that is removed from the chart's values would stay in the
-/// StatefulSet.
+/// Returns new `managedFields` for the StatefulSet, or `None` if they need no change.
+///
+/// In the result, the fields that were set by the tool that originally installed the StatefulSet
+/// belong to the field manager [`INSTALLER`], with server-side apply. Server-side apply removes
+/// only fields that its manager owns. Without this reassignment, a setting that is removed from the
+/// chart's values would therefore stay in the StatefulSet.
 pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     let is_installer = |entry: &Value| {
         let by_name =

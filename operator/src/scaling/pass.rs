@@ -1,5 +1,5 @@
-//! One pass over a managed StatefulSet: apply the manifest, expand claims, and take one step of the
-//! plan.
+//! One reconciliation of a StatefulSet that the operator manages. It applies the manifest, expands
+//! the persistent volume claims, and takes one step towards the wanted number of brokers.
 
 use super::cluster::Cluster;
 use super::identity::{self, Identity};
@@ -24,7 +24,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tracing::debug;
 
-/// The field manager for the fields that must remain if Helm resumes managing the StatefulSet.
+/// The field manager under which the operator sets the StatefulSet's owner reference and protective
+/// annotations. It differs from Helm's field manager, so that these fields remain if Helm resumes
+/// managing the StatefulSet.
 const KEEPER: &str = "pubsub-operator";
 
 /// The inputs of a pass.
@@ -37,9 +39,11 @@ pub(super) struct Pass<'a> {
     pub(super) manifest: &'a Manifest,
 }
 
-/// The findings of a pass.
+/// The state of the brokers and of their volumes, as found by one reconciliation of the
+/// StatefulSet.
 pub(super) struct Outcome {
-    /// `None` after an action, because the next pass follows immediately and reports the result.
+    /// The state of the brokers. It is `None` if this pass performed a scaling step, because the
+    /// next pass follows immediately and reports the result of that step.
     pub(super) brokers: Option<Finding>,
     pub(super) volumes: Option<Finding>,
 }
@@ -110,7 +114,8 @@ impl Pass<'_> {
             ..Seen::default()
         };
 
-        // Scaling up and stopping must not wait for the brokers to respond.
+        // Query the brokers only if the wanted count is between 1 and the current count. Scaling up
+        // and stopping all brokers must work even if no broker responds.
         let mut cluster = None;
         if (1..=replicas).contains(&self.manifest.wanted.brokers) {
             let observed = self.observe_brokers(&mut seen).await;
@@ -152,8 +157,9 @@ impl Pass<'_> {
         Ok(cluster)
     }
 
-    /// Records the id of the cluster that responded. If the StatefulSet runs a different cluster,
-    /// returns a finding that explains the mismatch instead.
+    /// Records the id of the responding `cluster` in the status ConfigMap. If that is not the
+    /// cluster that the StatefulSet runs, records nothing and returns a `Finding` that explains the
+    /// mismatch.
     async fn identify(
         &self,
         cluster: &Cluster,
@@ -185,7 +191,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Performs a step. Returns a finding only if the step was not an action.
+    /// Performs one step of the scaling plan. Returns `None` if the step changed something. Returns
+    /// the state to report if scaling is finished, waiting or blocked.
     async fn perform(
         &self,
         step: Step,
@@ -253,7 +260,7 @@ impl Pass<'_> {
                 )
             }
             Step::Forget(id) => match cluster()?.forget(id).await {
-                // The broker's session has not ended yet.
+                // The controller refuses to forget the broker until the broker's session has ended.
                 Err(error) if error.problem_code() == Some(ProblemCode::Conflict) => {
                     return found(Phase::Progressing, "Stopping", error.to_string());
                 }
@@ -270,8 +277,9 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Fails unless a broker is drained. It checks with a drain request, which the controller
-    /// handles, because the list of brokers may come from a lagging broker.
+    /// Fails unless broker `id` is drained. The check sends a drain request instead of reading the
+    /// list of brokers. The controller handles a drain request, whereas the list may come from a
+    /// broker with stale metadata.
     async fn confirm_empty(cluster: &Cluster, id: u32, may_be_unknown: bool) -> anyhow::Result<()> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),
@@ -287,10 +295,12 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the annotations and the owner reference for the StatefulSet. The annotations keep
-    /// upgrades, rollbacks and pruning from deleting it. The owner reference deletes it when the
-    /// Helm release is uninstalled. The owner is the headless Service, which exists whether or not
-    /// `broker.managed` is set.
+    /// Returns the annotations and the owner reference to set on the StatefulSet.
+    ///
+    /// The annotations keep Helm upgrades, rollbacks and pruning from deleting the StatefulSet. The
+    /// owner reference makes Kubernetes delete the StatefulSet when the Helm release is
+    /// uninstalled. The owner is the headless Service, which exists whether or not `broker.managed`
+    /// is set.
     async fn tether(&self) -> anyhow::Result<Value> {
         let services: Api<Service> = Api::namespaced(self.context.kube.clone(), self.namespace());
         let service = services
@@ -378,8 +388,10 @@ impl Pass<'_> {
     /// with the new claim template, and that StatefulSet adopts the pods.
     async fn delete_without_pods(&self, live: &Value) -> anyhow::Result<()> {
         let api = statefulsets(self.context);
-        // First validate the new StatefulSet with a dry run. Kubernetes validates an object before
-        // it checks whether the name is taken, so a conflict (409) means that the object is valid.
+        // Before deleting the old StatefulSet, validate the new one by creating it in a dry run.
+        // The old StatefulSet still has the name, so a conflict (409) is expected. The conflict
+        // proves that the new object is valid, because Kubernetes validates an object before it
+        // checks the name.
         let successor = serde_json::from_value(self.manifest.create(1, None))?;
         match api
             .create(
@@ -412,7 +424,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Expands the claims of the brokers that stay, and returns the worst finding.
+    /// Expands the persistent volume claims of the brokers that are not being removed. Returns the
+    /// most severe state among those claims.
     async fn expand(
         &self,
         claims: &BTreeMap<u32, PersistentVolumeClaim>,
@@ -502,8 +515,8 @@ impl Pass<'_> {
             .collect())
     }
 
-    /// Returns the brokers' claims by broker id. They are found by name, because one that was
-    /// restored by hand may have no labels.
+    /// Returns the brokers' persistent volume claims by broker id. Claims are found by name and not
+    /// by label, because a claim that was restored by hand may have no labels.
     async fn claims(&self) -> anyhow::Result<BTreeMap<u32, PersistentVolumeClaim>> {
         let claims = self
             .claim_api()

@@ -1,18 +1,21 @@
 //! Plans the next step towards the wanted number of brokers.
 //!
 //! Each step depends only on observable state, so if the operator is killed at any point, the next
-//! one continues. A broker is removed in this order: drain it, stop it, delete its claim, forget
-//! it. The claim is deleted while the cluster still lists the broker as drained, because that entry
-//! is the only proof that the volume holds nothing.
+//! operator continues from there.
+//!
+//! To remove a broker, the operator drains it, stops it, deletes its persistent volume claim, and
+//! finally makes the cluster forget it. The claim must be deleted before the cluster forgets the
+//! broker, because the broker's drained state is the only proof that its volume holds no data.
 
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::collections::BTreeSet;
 
-/// The replication factor of internal topics. If a drain leaves fewer live brokers than this, it
-/// lowers their replication factor and their `min_isr`.
+/// The replication factor of internal topics. If draining a broker leaves fewer live brokers than
+/// this, the cluster lowers the replication factor and the `min_isr` of the internal topics.
 const INTERNAL_REPLICAS: u32 = 3;
 
-/// The reason for refusals that are caused by a second cluster.
+/// The reason that is reported when scaling is refused because brokers of a second Pubsub cluster
+/// were detected.
 pub(super) const OTHER_CLUSTER: &str = "OtherCluster";
 
 /// The configuration from the chart.
@@ -20,7 +23,8 @@ pub(super) const OTHER_CLUSTER: &str = "OtherCluster";
 pub(super) struct Wanted {
     /// The wanted number of brokers. 0 stops all brokers without removing any from the cluster.
     pub(super) brokers: u32,
-    /// Brokers up to this id count as voters, even while one of them waits to regain its vote.
+    /// The number of founding voters. The operator treats every broker up to this id as a voter,
+    /// even a broker that has temporarily lost its vote.
     pub(super) founders: u32,
 }
 
@@ -29,11 +33,11 @@ pub(super) struct Wanted {
 pub(super) struct Seen {
     /// The StatefulSet's replica count.
     pub(super) replicas: u32,
-    /// How many of its pods are ready.
+    /// How many of the StatefulSet's pods are ready.
     pub(super) ready: u32,
-    /// Pods, including those that are terminating.
+    /// The brokers that have a pod, including pods that are terminating.
     pub(super) pods: BTreeSet<u32>,
-    /// Claims, except those that are being deleted.
+    /// The brokers that have a persistent volume claim, excluding claims that are being deleted.
     pub(super) claims: BTreeSet<u32>,
     /// The registered brokers; `None` if no broker responded.
     pub(super) brokers: Option<Vec<BrokerDescription>>,
@@ -42,8 +46,9 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Returns whether more pods are ready than the cluster has brokers. A ready broker is
-    /// registered, so the extra pods belong to another cluster.
+    /// Returns whether more pods are ready than the cluster has brokers. A pod becomes ready only
+    /// after its broker has registered with a cluster, so the extra pods must belong to another
+    /// cluster.
     pub(super) fn has_unlisted_brokers(&self) -> bool {
         let ready = usize::try_from(self.ready).unwrap_or(usize::MAX);
         self.brokers
@@ -99,8 +104,9 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     let Some(brokers) = &seen.brokers else {
         return Step::Wait("BrokersUnreachable", "no broker responds".to_owned());
     };
-    // Remove no broker if some ready pods belong to another cluster. Unlike the check of the
-    // cluster id, this also works if no id was ever recorded.
+    // Remove no broker if some ready pods belong to another cluster. The operator also detects a
+    // second cluster by its id, but that works only after the right id has been recorded. This
+    // check needs no recorded id.
     if seen.replicas > wanted.brokers && seen.has_unlisted_brokers() {
         let message = format!(
             "{} brokers are ready, but the cluster that responded has only {}, so no broker is removed",
@@ -109,9 +115,9 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
         );
         return Step::Refuse(OTHER_CLUSTER, message);
     }
-    // Find stopped brokers that must be started again: those that were stopped without a drain, or
-    // that joined just before they were stopped. Such a broker's volume may have a partition's only
-    // replica.
+    // Find stopped brokers that still hold replicas or a vote, and start them again, because such a
+    // broker's volume may have a partition's only replica. This happens if a broker was stopped
+    // without being drained, or if it joined the cluster just before it was stopped.
     let is_missed = |broker: &&BrokerDescription| {
         id(broker) > seen.replicas
             && (broker.holds > 0 || broker.voter)
@@ -128,8 +134,9 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     let (staying, leaving): (Vec<_>, Vec<_>) = brokers
         .iter()
         .partition(|broker| id(broker) <= wanted.brokers);
-    // Cancel the drain of any broker that is to stay. Voters are exempt, because the operator never
-    // drains a voter, so such a drain was started manually.
+    // If a broker that is to stay in the cluster is being drained, cancel the drain. Do not cancel
+    // the drain of a voter. The operator never drains voters, so an administrator must have started
+    // that drain.
     if let Some(broker) = staying
         .iter()
         .find(|broker| broker.draining && id(broker) > voters)
@@ -159,8 +166,8 @@ fn id(broker: &BrokerDescription) -> u32 {
     broker.broker_id.0
 }
 
-/// Returns why the cluster cannot shrink to `wanted` brokers. In that case it does not shrink at
-/// all.
+/// Returns a refusal if the cluster cannot shrink to `wanted` brokers. After a refusal, no broker
+/// is removed, even if some of the leaving brokers could be.
 fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen) -> Option<Step> {
     if wanted < voters {
         let message = format!(
@@ -178,8 +185,9 @@ fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen
     })
 }
 
-/// Returns a refusal if a drain that starts now would lower the replication factor of group offsets
-/// and delayed records.
+/// Returns a refusal if too few of the staying brokers are active to start a drain. Such a drain
+/// would lower the replication factor of the internal topics, which hold group offsets and delayed
+/// records.
 fn too_few_stay(
     wanted: u32,
     staying: &[&BrokerDescription],

@@ -42,7 +42,7 @@ impl Finding {
     }
 }
 
-/// The status ConfigMap as one pass found it.
+/// The ConfigMap that holds the scaling status, as it was read at the start of one reconciliation.
 pub(super) struct Report<'a> {
     context: &'a Context,
     status: ConfigMap,
@@ -107,8 +107,9 @@ impl<'a> Report<'a> {
             info!(reason, detail = message, "scaling");
             EventType::Normal
         };
-        // Put the start of the message into the action. The recorder treats events that differ only
-        // in their note as repetitions, and would keep only the first note.
+        // Put the start of the message into the action, so that different messages produce separate
+        // events. The recorder merges events that differ only in their note, and would keep only
+        // the first note.
         let action = message[..message.floor_char_boundary(128)].to_owned();
         let event = Event {
             type_,
@@ -141,7 +142,8 @@ impl<'a> Report<'a> {
             .scaling_blocked
             .set(i64::from(phase == Phase::Blocked));
         let before = self.status.data.clone().unwrap_or_default();
-        // Scripts wait on `readyBrokers` rather than on the phase, because a `Ready` phase may be
+        // Publish the number of ready brokers as `readyBrokers`, so that scripts can wait for a
+        // specific count. Waiting for the phase `Ready` is not enough, because that phase may be
         // left over from an earlier upgrade with a different broker count.
         let ready = wanted
             .filter(|_| brokers.phase == Phase::Ready)

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     Fits,
-    /// The claim requests more, and Kubernetes cannot shrink a volume.
+    /// The claim requests more than the wanted size. It stays that way, because Kubernetes cannot
+    /// shrink a volume.
     Larger,
-    /// The claim requests less.
+    /// The claim requests less than the wanted size.
     TooSmall,
     /// Kubernetes has yet to bind or expand the claim.
     Pending(String),
@@ -29,14 +30,16 @@ pub(super) fn fit(claim: &PersistentVolumeClaim, wanted: u128) -> Fit {
         return Fit::Larger;
     }
     if status.phase.as_deref() != Some("Bound") {
-        // Only a bound claim can be changed.
+        // Kubernetes can expand a claim only once it is bound, so a claim that is too small has to
+        // wait.
         return if requested < wanted {
             Fit::Pending("is not bound yet".to_owned())
         } else {
             Fit::Fits
         };
     }
-    // Storage with a minimum size, or a static volume, may have more than was requested.
+    // The volume's actual capacity may already be enough, even if the claim requested less. This
+    // happens with storage that has a minimum size, and with statically provisioned volumes.
     if storage(status.capacity.as_ref()).is_some_and(|capacity| capacity >= wanted) {
         return Fit::Fits;
     }

@@ -1,5 +1,5 @@
-//! Computes a verdict for each condition. Each reports the current state, with the reason that is
-//! most actionable for a user.
+//! Computes the status, reason and message of each condition of a `Topic` object. If several
+//! reasons apply to a condition, the reason that a user can best act on is reported.
 
 use super::topic::{in_sync, worst};
 use super::{Outcome, Seen, TYPES};
@@ -85,7 +85,8 @@ fn accepted(seen: &Seen<'_>) -> Verdict {
 
     match seen.outcome {
         Outcome::Refused(why, message) => verdict(FALSE, objection(*why), message),
-        // Only the brokers can determine whether this cluster supports the spec.
+        // In the following three cases, `Accepted` is unknown, because the operator needs a current
+        // response from the brokers to determine whether the cluster supports the spec.
         Outcome::Unreachable(message) => verdict(UNKNOWN, "BrokersUnreachable", message),
         Outcome::NoController(message) => verdict(UNKNOWN, NO_CONTROLLER, message),
         Outcome::Abandoned(message) => verdict(UNKNOWN, NO_OPERATOR, message),
@@ -123,8 +124,8 @@ fn programmed(outcome: &Outcome) -> Verdict {
     }
 }
 
-/// Returns the topic if it exists and belongs to this object. Otherwise returns the verdict for all
-/// conditions that describe the topic.
+/// Returns the topic if it exists and belongs to this object. Otherwise returns the verdict to use
+/// for both conditions that describe the topic, `Available` and `Replicated`.
 fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
     let topic = seen.observed.and_then(|observed| observed.topic.as_ref());
     let lacks_controller = seen.observed.is_some_and(|observed| !observed.controller);
@@ -141,7 +142,8 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
             ),
             _,
         ) => Err(verdict(FALSE, objection(*why), message)),
-        // Only a controller detects which brokers are down.
+        // Without a controller, the topic's health is unknown, because only the controller detects
+        // which brokers are down.
         _ if lacks_controller => Err(verdict(
             UNKNOWN,
             NO_CONTROLLER,
@@ -178,7 +180,8 @@ fn available(topic: &TopicDescription) -> Verdict {
         return verdict(FALSE, "NoLeader", message);
     }
 
-    // A raised `min_isr` applies to a partition only once it has that many in-sync replicas.
+    // When a topic's `min_isr` is raised, each partition keeps its former value until it has enough
+    // in-sync replicas for the new value.
     let min_isr = |partition: &PartitionDescription| match partition.former_min_isr {
         Some(former) => former.min(topic.config.min_isr),
         None => topic.config.min_isr,

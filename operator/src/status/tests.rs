@@ -241,7 +241,8 @@ fn a_topic_is_available_while_every_partition_has_a_leader_and_enough_replicas()
         available(|topic| topic.partitions[1].isr.truncate(1)),
         pair("False", "BelowMinISR")
     );
-    // An ISR at its minimum size keeps members that are down.
+    // A broker that is down stays in the ISR if the ISR is at its minimum size. Such a member must
+    // not be counted as in sync.
     let one_is_gone = |topic: &mut TopicDescription| {
         topic.partitions[1].isr.truncate(2);
         topic

@@ -43,14 +43,17 @@ pub(super) fn worst(topic: &TopicDescription) -> Option<(usize, usize)> {
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     let sizes = topic.partitions.iter().map(|partition| {
         let in_sync = in_sync(topic, partition).count();
-        // Missing replicas count the same as replicas that are out of sync.
+        // Use at least the replication factor as the total, so that a replica that is missing
+        // entirely is reported like a replica that is out of sync.
         (in_sync, partition.replicas.len().max(wanted))
     });
     sizes.min_by_key(|(isr, replicas)| (*isr, std::cmp::Reverse(*replicas)))
 }
 
-/// Returns the in-sync replicas of a partition whose brokers are up. The brokers never shrink the
-/// ISR below its minimum. A member that is down then stays in the ISR, and writes wait for it.
+/// Returns the in-sync replicas of a partition whose brokers are up.
+///
+/// The ISR alone is not enough, because the brokers never shrink it below its minimum size. A
+/// broker that is down can therefore stay in the ISR, and writes then wait for that broker.
 pub(super) fn in_sync<'a>(
     topic: &'a TopicDescription,
     partition: &'a PartitionDescription,

@@ -11,13 +11,14 @@ use pubsub_core::wire::admin::TopicDescription;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The state that all objects are planned against.
+/// The tenants, topics and grants that are needed to resolve the names in any `Subscription`.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) tenancy: Arc<Tenancy>,
     /// The topics that `Topic` objects own, by object.
     pub(super) owned: BTreeMap<Key, TopicDescription>,
-    /// The brokers' grants; empty unless an object names another namespace.
+    /// The grants on the brokers. They are fetched only if some `Subscription` refers to a Topic in
+    /// another namespace, and are empty otherwise.
     pub(super) grants: GrantSpecs,
 }
 
@@ -41,8 +42,9 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
-        // Do not keep the earlier group for another team's topic, because a group without this
-        // tenant's prefix may belong to that team.
+        // Reuse the group from the status only if the topic is in the object's own namespace. If
+        // the topic belongs to another team, a group without this tenant's prefix may belong to
+        // that team too.
         (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
             .then_some(group)
     });
@@ -74,13 +76,16 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
 }
 
 impl Known {
-    /// Indexes the brokers' topics by the objects that own them. A tenant could write another
-    /// team's object as the owner of one of its own topics, in order to receive that team's dead
-    /// letters. An owner outside the topic's tenant is therefore ignored.
+    /// Indexes the brokers' topics by the `Topic` objects that own them.
     ///
-    /// Several topics can name the same object, because a topic may keep the owner that an earlier
-    /// object of that name wrote. In that case, a topic is preferred if no other tenant could have
-    /// written its owner. After that, the topic with the most recently created owner is preferred.
+    /// A topic's stored owner is ignored if it lies outside the topic's tenant. Otherwise a tenant
+    /// could name another team's object as the owner of one of its own topics, and so receive that
+    /// team's dead letters.
+    ///
+    /// Several topics can name the same object as their owner, because a topic may still name an
+    /// earlier object of the same name. The index then prefers a topic whose owner no other tenant
+    /// could have written. Among the remaining topics, it prefers the topic whose owner was created
+    /// most recently.
     pub(super) fn new(
         tenancy: Arc<Tenancy>,
         topics: Vec<TopicDescription>,
@@ -173,16 +178,18 @@ impl Known {
         })
     }
 
-    /// Returns whether a grant lets any service account of a namespace read a topic. A user who may
-    /// edit a namespace can use all of its service accounts.
+    /// Returns whether a grant lets at least one service account of a namespace read a topic. One
+    /// account is enough, because a user who may edit a namespace can use all of its service
+    /// accounts.
     fn lets_read(&self, grant: &GrantSpec, namespace: &str, topic: &str) -> bool {
         let is_member = |account: &String| {
             account
                 .split_once('/')
                 .is_some_and(|(of, _)| of == namespace)
         };
-        // The dead-letter topic `a.dead` of topic `a` starts with the tenant prefix `a.`, but does
-        // not belong to that tenant. That tenant must not be able to grant access to it.
+        // Ignore a pattern that has a tenant's prefix if the topic does not belong to that tenant.
+        // For example, `a.dead` starts with the tenant prefix `a.`, but it is the dead-letter topic
+        // of the unrelated topic `a`. The tenant must not be able to grant access to `a.dead`.
         let intrudes = |pattern: &str| {
             let mut prefixes = self.tenancy.tenants.values().flatten();
             prefixes.any(|prefix| {
@@ -218,7 +225,7 @@ mod tests {
         }
     }
 
-    /// A topic whose owner is the Topic `orders` of a namespace.
+    /// Returns a topic called `name` that is owned by the `Topic` object `orders` in `namespace`.
     fn owned(name: &str, namespace: &str) -> TopicDescription {
         let mut found = TopicDescription {
             name: name.to_owned(),
@@ -328,8 +335,9 @@ mod tests {
 
     #[test]
     fn of_several_topics_that_name_one_object_the_current_one_counts() {
-        // Each case has a namespace and two topics, each with the creation time of its owner in
-        // seconds. The first topic is the expected one.
+        // Each case has a namespace and two topics that both name the same `Topic` object as their
+        // owner. The number is the creation time of the stored owner, in seconds. The first topic
+        // of each pair must be chosen.
         for (namespace, topics) in [
             ("n", [("n.new", 2), ("n.old", 1)]),
             ("n", [("n.orders", 1), ("removed.trap", 2)]),

@@ -27,14 +27,15 @@ pub(super) struct Wanted {
     pub(super) partitions: usize,
 }
 
-/// The key on which two objects conflict: their namespace, the Topic's namespace and name, and the
-/// group.
+/// Two `Subscription` objects conflict if they have the same value of this key. It consists of the
+/// object's namespace, the Topic's namespace, the Topic's name and the group.
 type Claim = (String, Option<String>, String, String);
 
-/// For each group and topic, the object that may configure them if several objects compete. The
-/// oldest object wins. Among objects created in the same second, the lowest name wins. Objects in
-/// different namespaces never compete, because two namespaces can share a topic only if their
-/// groups have different prefixes.
+/// For each pair of group and topic, the one `Subscription` that may configure the pair.
+///
+/// If several objects declare the same pair, the oldest object wins. Among objects created in the
+/// same second, the lowest name wins. Objects in different namespaces never compete, because two
+/// namespaces can share a topic only if their groups have different prefixes.
 #[derive(Debug, Default)]
 pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
@@ -49,7 +50,8 @@ fn place(object: &Subscription, group: &Group) -> Claim {
 }
 
 impl Firsts {
-    /// Finds the winners among the objects that are not being deleted.
+    /// Determines which of `objects` has priority for each pair of group and topic. The caller must
+    /// omit objects that are being deleted.
     pub(super) fn of<'a>(
         objects: impl Iterator<Item = &'a Subscription>,
         tenancy: &Tenancy,
@@ -99,7 +101,8 @@ pub(super) fn plan(
         .as_deref()
         .map(|name| known.own_topic(object, name))
         .transpose()?;
-    // The schema admits only a few invalid durations, such as `0s1ms`.
+    // The CRD's schema rejects most invalid durations, but a few, such as `0s1ms`, get through and
+    // are refused here.
     let ack_wait_ms = amount::milliseconds(&spec.ack_wait).ok_or_else(|| {
         let text = format!(
             "ackWait {:?} is not a valid duration; use a value such as 30s",
@@ -168,15 +171,17 @@ impl Wanted {
             .unwrap_or(usual);
         let mut same = WorkSettings::from(found.clone());
         same.dead_letter_topic.clone_from(&wanted.dead_letter_topic);
-        // Compare `paused` only if the spec sets it. A manual pause is an emergency measure, so a
-        // spec that omits the field must not undo it.
+        // Compare `paused` only if the spec sets it. An administrator may have paused the group by
+        // hand in an emergency, and a spec that omits the field must not resume the group.
         same.paused = wanted.paused.map(|_| found.paused);
         (same == *wanted && found.dead_letter_topic == dead_letters).then(|| found.clone())
     }
 
-    /// Returns the request that applies the settings. Older brokers reject the fields of newer
-    /// settings. So if such a setting should have its default value, it is sent only if the group
-    /// currently has a different value.
+    /// Returns the request that applies the settings to `group`.
+    ///
+    /// Older brokers reject requests that contain newer settings. A newer setting that should have
+    /// its default value is therefore omitted, unless the group currently has a different value
+    /// that must be reset.
     pub(super) fn request(&self, group: Option<&GroupStatus>) -> WorkSettings {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);
@@ -200,8 +205,9 @@ impl Wanted {
         request
     }
 
-    /// Returns whether the partitions' end offsets are needed to count unfinished records, because
-    /// the group has no committed offset in some partitions.
+    /// Returns whether the end offsets of the topic's partitions must be fetched to count the
+    /// group's unfinished records. They are needed if the group lacks a committed offset in any
+    /// partition.
     pub(super) fn needs_ends(&self, group: Option<&GroupStatus>) -> bool {
         let known = group.into_iter().flat_map(|group| &group.partitions);
         let known = known
@@ -269,8 +275,9 @@ pub(super) fn failed(error: &CallError) -> Outcome {
                 "the topic no longer exists on the brokers; wait until its Topic is ready again";
             Outcome::Refused("TopicMissing", text.to_owned())
         }
-        // An older broker returns the first two codes itself. A newer broker returns `Unsupported`
-        // while older ones remain.
+        // An older broker that does not know the request returns `MethodNotAllowed` or
+        // `RouteNotFound`. A newer broker returns `Unsupported` while the cluster still has older
+        // brokers.
         ProblemCode::MethodNotAllowed | ProblemCode::RouteNotFound | ProblemCode::Unsupported => {
             let text = "a broker of an older release does not support these settings: upgrade all brokers and wait ten minutes";
             Outcome::Refused("OlderBroker", text.to_owned())

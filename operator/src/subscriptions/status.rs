@@ -12,13 +12,15 @@ use std::time::Duration;
 pub(super) struct Group {
     /// Its full name.
     pub(super) name: String,
-    /// The prefix that the namespace had when the object first configured it.
+    /// The tenant prefix that the object's namespace had when the object first configured this
+    /// group.
     pub(super) prefix: String,
 }
 
 /// The minimum interval between status writes that only update an object's counts.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
-/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
+/// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
+/// time is this old.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
 /// The outcome of a pass.
@@ -26,8 +28,9 @@ const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 pub(super) enum Outcome {
     /// The settings are applied, and the group's workers can take records.
     Taking(Progress),
-    /// The settings are applied, but members of the group poll the topic in order. A group cannot
-    /// use both modes at once.
+    /// The settings are applied, but the group's workers get no records, because other members of
+    /// the group poll the topic in order. A group cannot consume a topic by polling and as a work
+    /// queue at the same time.
     Polled(Progress),
     /// Manual intervention is needed. Holds a reason and a message.
     Refused(&'static str, String),
@@ -119,14 +122,16 @@ pub(super) fn status(
                 .then(|| count(at.skipped_dead_letters)),
             ..SubscriptionStatus::default()
         },
-        // Drop the counts, because the group belongs to another object or the topic is gone. Keep
-        // the group's name, because the progress is stored under it.
+        // Drop the counts, because a refused object does not consume anything: for example, its
+        // group belongs to another object, or its topic is gone. Keep the group's name, because the
+        // brokers store the consumers' progress under that name.
         Outcome::Refused(..) => SubscriptionStatus {
             group: before.group.clone(),
             group_prefix: before.group_prefix.clone(),
             ..SubscriptionStatus::default()
         },
-        // Keep the last observation. The condition shows that it is stale.
+        // The group's current state is unknown, so keep the fields of the previous status. The
+        // `Ready` condition shows that those fields are stale.
         Outcome::Unknown(..) => before.clone(),
     };
     SubscriptionStatus {
@@ -145,8 +150,9 @@ fn count(records: u64) -> i64 {
     i64::try_from(records).unwrap_or(i64::MAX)
 }
 
-/// Returns whether the object's status is still valid although this pass observed nothing. It must
-/// describe the current generation, and be based on an observation younger than `age_max`.
+/// Returns whether the object's existing status can be kept although this pass could not observe
+/// the brokers. The status must describe the object's current generation, and the last observation
+/// must be more recent than `age_max`.
 pub(super) fn still_holds(
     object: &Subscription,
     outcome: &Outcome,
@@ -161,8 +167,9 @@ pub(super) fn still_holds(
     !outcome.is_observed() && present && observed_ago.is_some_and(|ago| ago < age_max)
 }
 
-/// Returns whether a status should be written now. Changes that a user may be waiting for are
-/// written immediately, and others periodically.
+/// Returns whether a status should be written now. Changes to the counts and to the observation
+/// time are written only periodically. Any other change is written immediately, because a user may
+/// be waiting for it.
 pub(super) fn is_due(
     before: Option<&SubscriptionStatus>,
     now: &SubscriptionStatus,

@@ -16,15 +16,16 @@ use std::time::Duration;
 
 /// The owner name that marks a tenant on the brokers as managed by the operator.
 pub(super) const OWNER: &str = "pubsub-operator";
-/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
+/// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
+/// time is this old.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
 /// What to do for an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// Send this to the brokers.
+    /// Create or update the tenant on the brokers with this definition.
     Write(wire::Tenant),
-    /// Change nothing.
+    /// Change nothing on the brokers, and report this verdict in the object's status.
     Report(Verdict),
 }
 
@@ -45,8 +46,8 @@ pub(super) enum Verdict {
     Abandoned,
 }
 
-/// Decides what to do. `found` is the brokers' tenant of that name, and `owners` has the owner of
-/// each topic.
+/// Decides what to do for a `Tenant` object. `found` is the tenant of the same name on the brokers,
+/// if it exists. `owners` has the stored owner of each topic.
 pub(super) fn plan(
     object: &Tenant,
     home: &str,
@@ -134,8 +135,9 @@ fn wanted(object: &Tenant) -> Result<wire::Tenant, String> {
     Ok(tenant)
 }
 
-/// Returns whether the operator created a tenant for an object that is gone. `declared` has the
-/// prefix of each object, if known.
+/// Returns whether a tenant on the brokers was created by the operator for a `Tenant` object that
+/// no longer exists. `declared` maps the name of each existing object to its prefix, or to `None`
+/// if the prefix is unknown.
 pub(super) fn is_obsolete(
     name: &str,
     tenant: &wire::Tenant,
@@ -193,7 +195,9 @@ pub(super) fn status(object: &Tenant, verdict: &Verdict, now: Timestamp) -> Tena
         ),
     };
     let mut status = match verdict {
-        // The prefix must outlast an outage: without it, the team's Grants would be revoked.
+        // Keep the previous status, including the tenant's prefix, while the tenant's state is
+        // unknown. If the prefix disappeared from the status, the operator would revoke the team's
+        // Grants.
         Verdict::Unreachable | Verdict::Abandoned => before.clone(),
         Verdict::InForce(_) | Verdict::Refused { .. } => TenantStatus {
             last_observed: Some(Time(whole_seconds(now))),
@@ -250,8 +254,8 @@ fn amounts(numbers: [Option<u64>; 5]) -> Amounts {
     }
 }
 
-/// Returns the `QuotaReached` condition. Rate quotas are excluded, because a single sample says
-/// little about them.
+/// Returns the `QuotaReached` condition. Rate quotas are not considered, because a single sample of
+/// a rate does not reliably show whether the tenant is at its limit.
 fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
     let quotas = ["storedBytes", "partitions", "connections"]
         .into_iter()
@@ -275,8 +279,9 @@ fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
 /// Returns whether a status should be written now. If only the usage has changed, it is written at
 /// most once per `interval`.
 pub(super) fn is_due(before: &TenantStatus, now: &TenantStatus, interval: Duration) -> bool {
-    // Compare only the first condition, `Ready`. `QuotaReached` is treated like usage, because it
-    // may flip constantly for a tenant near a quota.
+    // Of the conditions, only a change to the first, `Ready`, causes an immediate write.
+    // `QuotaReached` is written only periodically, like usage, because it may change constantly for
+    // a tenant that is near a quota.
     let facts = |status: &TenantStatus| {
         (
             status.prefix.clone(),

@@ -1,9 +1,10 @@
 //! A model of the classic Bully algorithm, without epochs or majorities, in which the metadata with
 //! the higher version wins.
 //!
-//! The assumptions are generous: failures are detected immediately and correctly, no message is
-//! lost, and the only fault is one clean network partition that isolates the highest id and then
-//! heals. The checker must still refute the algorithm. Source: Garcia-Molina 1982.
+//! The model's assumptions favor the algorithm. Failures are detected immediately and correctly,
+//! and no message is lost. The only fault is one clean network partition that isolates the broker
+//! with the highest id and then heals. Even so, the model checker must find a violation. Source:
+//! Garcia-Molina 1982.
 
 use stateright::{Model, Property};
 
@@ -35,7 +36,7 @@ pub enum Step {
     Gossip(usize, usize),
 }
 
-/// The classic rules.
+/// The model of the classic Bully algorithm.
 #[derive(Clone, Debug)]
 pub struct Bully;
 
@@ -43,7 +44,8 @@ fn reaches(state: &State, one: usize, other: usize) -> bool {
     !state.cut || (one == HIGHEST) == (other == HIGHEST)
 }
 
-/// The highest reachable id announces itself as controller to all brokers that it can reach.
+/// Runs an election started by broker `by`. The reachable broker with the highest id wins, and
+/// announces itself as controller to all brokers that it can reach.
 fn elect(state: &mut State, by: usize) {
     let highest = (0..BROKERS)
         .rev()

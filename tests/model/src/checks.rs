@@ -9,9 +9,10 @@ use std::time::Instant;
 /// The expected result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {
-    /// No property is violated, and the model committed in several epochs.
+    /// No property is violated, and the search reached a state with commits from several epochs.
     HoldsAndCommits,
-    /// No property is violated. The bounds are too small for commits in several epochs.
+    /// No property is violated. The check's bounds are too small to reach a state with commits from
+    /// several epochs, so such a state is not required.
     Holds,
     /// A property is violated.
     Refuted,
@@ -31,13 +32,13 @@ enum Way {
     Walks(u64),
 }
 
-/// One rule set with its bounds.
+/// One run of the model checker: a variant of the protocol's rules, and the bounds of the search.
 #[derive(Debug)]
 pub struct Check {
     /// Names the model and the rule that the check weakens.
     pub name: &'static str,
     pub expect: Expect,
-    /// Cheap enough for an unoptimised build.
+    /// Whether the check is cheap enough to run in an unoptimized build.
     pub quick: bool,
     search: Search,
 }
@@ -143,8 +144,9 @@ fn elects_walking(name: &'static str, expect: Expect, model: Election, steps: u6
     Check::new(name, expect, Search::Election(model, Way::Walks(steps)))
 }
 
-/// Volumes 0 to 2 are voters. Volume 3 is empty, has the broker id of volume 2, and replaces it in
-/// two changes: a removal, then an addition.
+/// Returns an election model in which a voter's volume is replaced. Volumes 0 to 2 are the initial
+/// voters. Volume 3 is empty and has the same broker id as volume 2. The voter set changes twice:
+/// first volume 2 is removed, and then volume 3 is added.
 fn replacement(rule: Rule, epochs: u8, versions: usize) -> Election {
     let one_step = rule == Rule::VoterReplacedInOneStep;
     let changes = if one_step {
@@ -160,8 +162,9 @@ fn replacement(rule: Rule, epochs: u8, versions: usize) -> Election {
     }
 }
 
-/// No volume has an image. Volumes 2 and 3 share a broker id, as when a broker's volume is replaced
-/// during the first start.
+/// Returns an election model of a new cluster, in which no volume has an image yet. Volumes 2 and 3
+/// have the same broker id, which happens when a broker's volume is replaced during the cluster's
+/// first start.
 fn founding(rule: Rule) -> Election {
     Election {
         ids: vec![0, 1, 2, 2],

@@ -1,9 +1,11 @@
 //! A model of the election and the metadata register in `core/src/control`.
 //!
 //! Messages are kept forever and may be delivered at any time, any number of times. That covers
-//! loss, delay, duplication and reordering. A claim may begin at any moment, so mechanisms that
-//! only postpone claims (ELECTION, leases, the order of ids) are omitted. An image is modeled as
-//! the chain of changes that produced it. Sources: Viewstamped Replication, CASPaxos.
+//! loss, delay, duplication and reordering.
+//!
+//! In the model, a candidate may claim an epoch at any moment. Mechanisms that only postpone a
+//! claim are therefore omitted: the ELECTION message, leases, and the order of broker ids. An image
+//! is modeled as the chain of changes that produced it. Sources: Viewstamped Replication, CASPaxos.
 
 pub use self::state::*;
 use stateright::{Model, Property};
@@ -11,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod state;
 
-/// The rule that a variant weakens.
+/// Selects the protocol rule that a variant of the model deliberately breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// Nothing is weakened.
@@ -26,11 +28,11 @@ pub enum Rule {
     AmnesiacVoter,
     VoterReplacedInOneStep,
     CandidateSurvivesAccept,
-    /// Accepting an image does not end the voter's own candidacy in that epoch (rule F1 is off),
-    /// but still binds its vote to the proposer (F2).
+    /// Disables rule F1: a voter that accepts another broker's image stays a candidate in that
+    /// epoch. Rule F2 still holds, so the voter's vote goes to the broker that proposed the image.
     WithoutF1,
-    /// Accepting an image does not bind the voter's vote to the proposer (rule F2 is off), but
-    /// still ends its own candidacy in that epoch (F1).
+    /// Disables rule F2: a voter that accepts another broker's image does not give its vote to that
+    /// broker. Rule F1 still holds, so the voter stops being a candidate in that epoch.
     WithoutF2,
     /// A promise is made to a broker id instead of a volume.
     PromiseNamesBroker,
@@ -38,12 +40,13 @@ pub enum Rule {
     RolledBackAccepts,
     /// A rolled-back volume makes no promises and accepts no images, but can be a candidate.
     RolledBackStands,
-    /// The volume is rolled back to a copy taken during the broker's current run. The copy's `boot`
-    /// counter is not lower than the registered one, so the rollback is not detected.
+    /// A volume is rolled back to a copy that was taken while the current broker process was
+    /// running. The copy has the same `boot` counter (the number of process starts) as the broker's
+    /// registration, so the rollback is not detected.
     RolledBackUnnoticed,
 }
 
-/// A rule set with its bounds.
+/// The election model: a variant of the protocol's rules, and the bounds of the search.
 #[derive(Clone, Debug)]
 pub struct Election {
     pub rule: Rule,
@@ -51,7 +54,8 @@ pub struct Election {
     pub ids: Vec<u8>,
     /// The initial voters.
     pub voters: Volumes,
-    /// Whether there is no image yet, in which case every broker id has to promise.
+    /// Whether the model starts as a new cluster without an image. A candidate then needs a promise
+    /// from every broker id, not just from a majority.
     pub founding: bool,
     pub epochs: u8,
     pub versions: usize,
@@ -60,8 +64,8 @@ pub struct Election {
     pub rollbacks: u8,
     /// Voter sets that a controller may propose.
     pub changes: Vec<Volumes>,
-    /// Whether each claim uses an epoch that was never claimed, which allows deeper searches at the
-    /// same cost.
+    /// Whether every candidate claims an epoch that no candidate has claimed before. This
+    /// restriction allows deeper searches at the same cost.
     pub fresh_epochs: bool,
 }
 
@@ -103,7 +107,8 @@ impl Election {
         image.last().map_or(self.voters, |change| change.voters)
     }
 
-    /// Returns the identity that a promise to this volume records.
+    /// Returns the identity that a voter records when it promises its vote to `volume`. This is the
+    /// volume itself, or its broker id under `Rule::PromiseNamesBroker`.
     fn name(&self, volume: Volume) -> u8 {
         if self.is(Rule::PromiseNamesBroker) {
             self.ids[usize::from(volume)]
@@ -120,7 +125,8 @@ impl Election {
         }
     }
 
-    /// A volume may vote only if an image names it and it was not rolled back.
+    /// Returns whether a voter may promise its vote. Under the correct rules, it may not if its
+    /// volume was lost or rolled back.
     fn may_promise(&self, voter: &Voter) -> bool {
         (!voter.lost || self.is(Rule::AmnesiacVoter))
             && (!voter.rolled_back || self.is(Rule::RolledBackUnnoticed))
@@ -244,9 +250,10 @@ impl Election {
         Some(())
     }
 
-    /// Returns whether a claim is addressed to volume `to`. A claim names the volume that it
-    /// expects (`expect_storage`), so it reaches only voters. A candidate also resends the claim to
-    /// the voters of its accepted image.
+    /// Returns whether a candidate's CLAIM message can reach volume `to`. The message names the
+    /// volume that it is meant for (`expect_storage`), so it reaches only the volumes in `voters`.
+    /// A candidate that is still claiming also resends the message to the voters listed in its
+    /// accepted image.
     fn is_asked(&self, state: &State, from: Volume, voters: Volumes, to: Volume) -> bool {
         let claimant = &state.voters[usize::from(from)];
         let again = matches!(claimant.role, Role::Claiming { .. });
@@ -343,8 +350,9 @@ impl Election {
         Some(())
     }
 
-    /// The response identifies the image by its position, not its content. It counts if the
-    /// proposal in flight has that position.
+    /// Handles a voter's ACCEPTED response at the controller `to`. The response identifies an image
+    /// only by its epoch and version, not by its content. The response counts if the controller's
+    /// proposal in flight has the same epoch and version.
     fn on_accepted(
         &self,
         state: &mut State,
@@ -394,7 +402,8 @@ impl Election {
         }
     }
 
-    /// Returns the images that a majority of their own voters ever accepted.
+    /// Returns every image that has at some point been accepted by a majority of the voters listed
+    /// in that image.
     fn chosen(&self, state: &State) -> Vec<Image> {
         let mut by: BTreeMap<&Image, Volumes> = BTreeMap::new();
         for message in &state.sent {

@@ -81,7 +81,8 @@ fn perform(step: &Step, seen: &mut Seen) {
     describe(seen);
 }
 
-/// Simulates one step of progress by Kubernetes or the controller for a broker.
+/// Simulates one step of the work that Kubernetes or the Pubsub controller does for broker `id`,
+/// such as starting its pod or moving its replicas.
 fn progress(seen: &mut Seen, id: u32) {
     let runs = seen.pods.contains(&id);
     if runs != (id <= seen.replicas) {
@@ -161,7 +162,8 @@ fn brokers_are_drained_together_then_stopped_and_forgotten_after_their_claims() 
 #[test]
 fn voters_are_never_removed_even_while_one_has_no_vote() {
     let mut seen = cluster(5);
-    // Without Helm's `lookup`, the chart uses the wanted count as the number of founders.
+    // This is what the chart renders when Helm's `lookup` function is unavailable. The chart then
+    // cannot read the real number of founding voters, and uses the wanted broker count instead.
     let rendered = Wanted {
         brokers: 2,
         founders: 2,
