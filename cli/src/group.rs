@@ -299,9 +299,9 @@ fn totals(group: &GroupStatus) -> String {
     topics.map(line).collect()
 }
 
-/// Returns notes to display after a group's name. They state whether the members compute the
-/// partition assignment themselves, whether the group uses Kafka's consumer protocol (KIP-848), and
-/// whether it is rebalancing. Returns an empty string if none of these applies.
+/// Returns notes about how a group's partitions are assigned, for display. They state whether the
+/// members compute the assignment themselves, whether the group uses Kafka's consumer protocol
+/// (KIP-848), and whether it is rebalancing. Returns an empty string if none of these applies.
 fn notes(assignment: &GroupAssignment) -> String {
     let GroupAssignment {
         protocol_type,

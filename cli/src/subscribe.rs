@@ -30,8 +30,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait at startup for a broker to respond. It exceeds an election plus a session
 /// timeout.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// The maximum poll wait with `--until-end`. It can be short, because a poll below the end offset
-/// returns immediately unless the partition has been emptied.
+/// The longest time that a poll waits for records with `--until-end`. A short wait is enough,
+/// because the command reads only records that already exist. A poll for those returns immediately,
+/// unless they have been deleted in the meantime.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The text after the command's help.
@@ -148,12 +149,13 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
-    // Without handlers, a signal would terminate the process before the last records are committed.
+    // Install signal handlers. Without them, a signal would terminate the process before the
+    // offsets of the last printed records are committed.
     let stopped = stop_signal();
     tokio::pin!(stopped);
     let consumer = tokio::select! {
-        // Poll the signal future first: that installs the handlers, and joining may complete on its
-        // first poll.
+        // Poll `stopped` first, because its first poll installs the signal handlers. If `join` were
+        // polled first and completed immediately, the handlers would not be installed yet.
         biased;
         _ = &mut stopped => return Err(Failure::interrupted("interrupted before anything could be read")),
         consumer = join(&client, config_of(&args)) => consumer?,
@@ -165,7 +167,8 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         _ = &mut stopped => session.interrupted(),
     };
     tokio::select! {
-        // Listen for signals before any request is sent.
+        // Poll `stop_signal` first, so that it is already listening for signals when
+        // `session.end()` sends its first request.
         biased;
         _ = stop_signal() => {
             Err(Failure::interrupted("interrupted; the last records may not have been committed"))

@@ -115,8 +115,8 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a tenant's definition for editing. Fails if the tenant has an owner, which would undo
-/// the change.
+/// Returns a tenant's definition so that the caller can change it. Fails if the tenant is managed
+/// by an owner, such as the Kubernetes operator, because the owner would undo the change.
 pub(crate) fn changeable(
     TenantDescription { name, tenant, .. }: TenantDescription,
 ) -> Result<Tenant, Failure> {

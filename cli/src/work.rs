@@ -146,7 +146,8 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
     let (target, time_limit) = target(&args)?;
     let config = WorkConfig {
         at_once: args.workers.into(),
-        // Long enough for a command that exceeds its time limit to be stopped.
+        // Keep the record reserved for longer than the command's time limit. A command that exceeds
+        // the limit is then stopped before the record can be delivered to another worker.
         work_max: time_limit.saturating_add(command::STOP_TIMEOUT * 2),
         calls_max: args.max,
         until_empty: args.until_empty,

@@ -167,7 +167,7 @@ fn a_mistake_is_exit_code_2_and_no_broker_is_exit_code_3() {
     ] {
         assert_eq!(pubsub(&words(line)).status.code(), Some(2), "{line}");
     }
-    // Reserve a port without listening on it.
+    // Reserve a port without listening on it, so that connections to the port are refused.
     let holder = tokio::net::TcpSocket::new_v4().unwrap();
     holder.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let port = holder.local_addr().unwrap().port();

@@ -16,7 +16,8 @@ use tokio::net::TcpSocket;
 /// `pubsub local` with one broker.
 struct Cluster {
     process: Child,
-    /// Kept open, because the program would exit if its output had no reader.
+    /// The standard output of `pubsub local`. It is kept open, because the program would exit if
+    /// its output had no reader.
     _output: Lines<BufReader<ChildStdout>>,
     /// The startup message, which suggests commands to try.
     greeting: Vec<String>,
@@ -135,8 +136,9 @@ impl Drop for Cluster {
     }
 }
 
-/// Binds without listening. Linux then does not assign the port to a socket that binds port 0, but
-/// a broker that specifies the port can listen on it.
+/// Reserves a free port by binding a socket to it without listening. Linux then does not give that
+/// port to other sockets that request any free port. A broker that is configured with the port can
+/// still listen on it, because the socket sets `SO_REUSEADDR`.
 fn reserved_port() -> TcpSocket {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
@@ -154,8 +156,8 @@ fn clusters_that_start_together_all_run_and_no_two_name_the_same_port_for_kafka(
     let clusters = starting.map(|thread| thread.join()).map(Result::unwrap);
     let said = clusters.iter().flat_map(|cluster| &cluster.greeting);
     let offers: Vec<&String> = said.filter(|line| line.contains("Kafka")).collect();
-    // At most one cluster can bind the Kafka port and mention it in its startup message. None does
-    // if another program uses the port.
+    // At most one of the clusters can bind the default Kafka port and mention it in its startup
+    // message. If another program is using that port, no cluster mentions it.
     assert!(offers.len() <= 1, "{offers:?}");
 }
 

@@ -25,9 +25,10 @@ use tokio::sync::Notify;
 struct Broker {
     log: Arc<Mutex<Vec<Value>>>,
     committed: Arc<Mutex<Vec<i64>>>,
-    /// Whether commits are fenced because another member has joined the group.
+    /// If set, the broker rejects commits as fenced, as if another member had joined the group.
     fences: Arc<AtomicBool>,
-    /// Whether the member that causes the fencing has the same consumer id as the fenced consumer.
+    /// If set, the fencing error states that the new member has the same consumer id as the fenced
+    /// consumer.
     taken_over: Arc<AtomicBool>,
     /// Whether commits get no response.
     silent: Arc<AtomicBool>,
@@ -381,8 +382,9 @@ fn refusal(status: StatusCode, code: &str) -> Response {
     (status, Json(body)).into_response()
 }
 
-/// Publishes a line to each of two partitions. The first request is rejected once the second has
-/// arrived. The second gets the response from `answer`.
+/// Runs `pubsub publish` with one line for each of two partitions, which causes two requests. The
+/// mock broker holds the first request until the second has arrived, and then rejects the first.
+/// The second request gets the response that `answer` returns.
 async fn publish_to_two(answer: fn() -> Response) -> Output {
     let first = Arc::new(Notify::new());
     let second = Arc::new(Notify::new());
@@ -455,7 +457,8 @@ async fn interrupted(url: &str, signal: Signal, arguments: &[&str]) -> Option<i3
     command.stdout(Stdio::piped()).stderr(Stdio::null());
     let run = move || {
         let mut child = command.spawn().unwrap();
-        // Kept open, because the program would exit if its output had no reader.
+        // Keep the child's standard output open until it exits, because the program would exit
+        // early if its output had no reader.
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         assert_eq!(
             lines
@@ -753,8 +756,9 @@ async fn a_move_that_somebody_else_takes_back_is_a_failure() {
     }
 }
 
-/// Serves the records from `begin` to 2500 as the replica on broker `id`. Each record's value is
-/// its offset, except for the record at `forged`.
+/// Starts a mock broker with the id `id`, and returns its URL. Its replica has the offsets from
+/// `begin` to 2500. Each record's value equals its offset, except that the record at offset
+/// `forged` has a different value.
 async fn replica(id: u32, begin: usize, forged: Option<usize>) -> String {
     let records = async move |Query(query): Query<HashMap<String, String>>| {
         let from = query["from"].parse::<usize>().unwrap().max(begin);

@@ -24,7 +24,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         eprintln!("{number} is at offset {}", delivery.placed.offset);
     }
 
-    // If the response is lost, the batch is sent again but stored only once.
+    // The batch producer retries a batch if the response is lost. The broker recognizes the retry,
+    // and stores the batch only once.
     let batches = client.batch_producer(&topic, ProducerConfig::default());
     let mut tickets = Vec::new();
     for number in 0..1_000 {

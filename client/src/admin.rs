@@ -21,12 +21,13 @@ use std::time::Duration;
 
 /// Makes a broker serve a read from its own replica instead of forwarding it.
 const LOCAL_HEADER: &str = "x-pubsub-local";
-/// The broker's timeout for a change is this much shorter than the client's, so that the broker can
-/// report the outcome in time.
+/// For a change request, the client asks the broker to time out this much earlier than the client
+/// itself does. The broker's response then arrives while the client is still waiting for it.
 const ANSWER_SLACK: Duration = Duration::from_secs(1);
 
-/// Ownership conditions for a topic change. An owner is identified by the `uid` in the JSON that
-/// the managing program stored with the topic.
+/// Conditions on a topic's owner that must hold for a change to the topic. The owner is the program
+/// that manages the topic, such as the Kubernetes operator. It is stored with the topic as a JSON
+/// object, and is identified by that object's `uid` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
     /// Reject the change if the topic's owner has a different `uid`.
@@ -59,8 +60,8 @@ impl Admin {
         Self { transport }
     }
 
-    /// Builds the request for a change. The broker waits for the controller and for the commit
-    /// before it responds.
+    /// Builds a request that changes the cluster's metadata. The broker responds only after the
+    /// controller has committed the change, so the request includes a timeout for that wait.
     pub(crate) fn change(&self, method: Method, path: impl Into<String>) -> Request {
         let patience = self.transport.config().answer_timeout;
         let timeout = patience
@@ -124,7 +125,8 @@ impl Admin {
         self.transport.json(guard.on(request.json(patch))).await
     }
 
-    /// Returns all grants by name, omitting the parts that only [`Admin::grant_specs`] can express.
+    /// Returns all grants by name, in a simplified form that omits some of their fields. Use
+    /// [`Admin::grant_specs`] to get the complete grants.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -311,8 +313,9 @@ impl Admin {
             .await
     }
 
-    /// Recovers a cluster whose `lost` voters permanently lost their volumes, by making `broker`
-    /// the only voter. The client must be connected to that broker alone.
+    /// Recovers a cluster after the voters in `lost` have permanently lost their volumes. The
+    /// surviving broker `broker` becomes the only voter. This client must be configured with that
+    /// broker's address only.
     ///
     /// # Errors
     /// `CONFLICT` if recovery is unnecessary or unsafe; otherwise see [`CallError`].
@@ -341,10 +344,12 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Elects a leader for one partition of a topic, or for all of them. The new leader is
-    /// `broker`, or else the preferred replica if it is in sync. With `unclean`, a partition
-    /// without a leader can elect a live replica that is out of sync. Acknowledged records that
-    /// this replica lacks are lost.
+    /// Elects a leader for one partition of a topic, or for all of its partitions if `partition` is
+    /// `None`. The new leader is `broker` if given. Otherwise it is the preferred replica, provided
+    /// that this replica is in sync.
+    ///
+    /// If `unclean` is true, a partition that has no leader may get an out-of-sync replica as its
+    /// leader. Acknowledged records that the new leader lacks are then lost.
     ///
     /// # Errors
     /// `CONFLICT` if no eligible replica is alive; otherwise see [`CallError`].
@@ -390,7 +395,8 @@ impl Admin {
         self.transport.json(Request::get("/groups")).await
     }
 
-    /// Like [`Admin::group`], with all settings and counts of the group's work queues.
+    /// Returns a group's members, committed offsets and lag. Unlike [`Admin::group`], it also
+    /// returns all settings and counters of the group's work queues.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -400,7 +406,8 @@ impl Admin {
             .await
     }
 
-    /// Like [`Admin::set_group`], but supports all settings.
+    /// Changes a group's work queue settings for a topic. Unlike [`Admin::set_group`], it supports
+    /// all settings.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -483,7 +490,8 @@ impl Admin {
             .query("max_records", POLL_RECORDS_MAX)
             .query("local", true)
             .header(LOCAL_HEADER, HeaderValue::from_static("true"))
-            // Brokers do not forward a request that is marked as already forwarded.
+            // Mark the request as already forwarded, so that the broker does not forward it to
+            // another broker.
             .header(FORWARDED_HEADER, HeaderValue::from_static("pubsub-client"));
         only.json(request).await
     }

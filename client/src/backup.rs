@@ -13,8 +13,8 @@ use reqwest::Method;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The timeout of one attempt. It exceeds the time for which a broker waits for the partition's
-/// leader.
+/// The timeout of one request attempt. It is longer than the time for which a broker waits for a
+/// partition to get a leader, so that the client does not give up before the broker responds.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Committed batches of a partition, as they are stored.
@@ -86,13 +86,13 @@ impl Backup {
         })
     }
 
-    /// Appends batches at their original offsets, extending a log that ends at `span.start` to
-    /// `span.end`. If `batches` is empty and the partition has no records, the partition then
-    /// starts at `span.end`.
+    /// Appends batches to a partition at their original offsets. The log must currently end at
+    /// `span.start`, and it ends at `span.end` afterwards. If `batches` is empty and the partition
+    /// has no records, the log start also moves to `span.end`.
     ///
     /// # Errors
-    /// `UNEXPECTED_END` if the log ends elsewhere, possibly because an earlier attempt succeeded;
-    /// otherwise see [`CallError`].
+    /// `UNEXPECTED_END` if the log does not end at `span.start`, possibly because an earlier
+    /// attempt succeeded; otherwise see [`CallError`].
     pub async fn import(
         &self,
         topic: &str,
@@ -124,7 +124,8 @@ impl Backup {
             .await
     }
 
-    /// Advances a group or consumer to its exported progress.
+    /// Restores the progress of a group or consumer in a topic, by advancing it to the exported
+    /// `progress`.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY` while the group consumes the topic; otherwise see [`CallError`].

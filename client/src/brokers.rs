@@ -1,16 +1,17 @@
 //! Selects the broker for the next request. A client keeps using one broker until that broker
-//! fails. The module is pure: time is an argument.
+//! fails. This module does no IO and reads no clock, so callers pass in the current time.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The maximum number of known brokers, including discovered ones. A response that lists thousands
-/// of brokers is not plausible.
+/// The maximum number of broker addresses that a client remembers, including addresses learned from
+/// responses. The limit guards against a faulty response that lists thousands of brokers.
 pub const BROKERS_MAX: usize = 64;
 /// How long a broker is skipped after its first failure. The time doubles with each further
 /// failure.
 const PENALTY_FIRST: Duration = Duration::from_millis(250);
-/// The maximum time for which a failing broker is skipped, because it may have recovered.
+/// The maximum time for which a failing broker is skipped. After this time the broker is tried
+/// again, because it may have recovered.
 const PENALTY_CAP: Duration = Duration::from_secs(5);
 
 /// Why a broker address was rejected.
@@ -157,7 +158,8 @@ impl BrokerBook {
         &self.entries[self.current].url
     }
 
-    /// Records that a broker responded, and clears its penalty.
+    /// Records that a broker responded. Its failure count is reset, so that it is no longer
+    /// skipped.
     pub fn succeeded(&mut self, url: &str) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.url == url) {
             entry.failures = 0;

@@ -31,7 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The response timeout exceeds the long-poll's wait by this much.
+/// The client's timeout for a long-poll request is this much longer than the time that the broker
+/// is asked to wait for records.
 const ANSWER_SLACK: Duration = Duration::from_secs(3);
 /// How often a group member checks its assignment, so that it reacts within a second when another
 /// member joins or leaves.
@@ -39,11 +40,13 @@ const SHARE_EVERY: Duration = Duration::from_millis(500);
 /// How often a consumer without a group checks whether partitions were added or the topic was
 /// recreated.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum total size of the responses that are buffered for the caller. Each response can
-/// always hold at least one record.
+/// The maximum total size, in bytes, of the poll responses that are buffered until the caller reads
+/// them. The limit is divided among the assigned partitions, but a response may exceed its share in
+/// order to hold one record.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The minimum number of rejections before a poll fails. A lagging broker may not know a topic or
-/// an offset yet.
+/// If a poll is rejected because its topic, partition or offset does not exist, it is tried on
+/// other brokers, and fails only after at least this many rejections. A single rejection may come
+/// from a lagging broker that does not know about them yet.
 const REFUSALS_MIN: usize = 3;
 
 /// Reads one topic. Created by [`crate::Client::consumer`].
@@ -52,14 +55,16 @@ pub struct Consumer {
     config: ConsumerConfig,
     reader: Reader,
     places: Places,
-    /// The offsets at which the group resumed although a start position was configured.
+    /// For each partition in which the group's committed offset overrode the configured start
+    /// position, the offset at which reading resumed.
     resumed: BTreeMap<u32, Offset>,
     assigned: Vec<u32>,
     in_flight: InFlight,
     /// When `poll` last returned to the caller.
     returned_at: Instant,
-    /// Partitions whose poll failed while the caller was busy, and which have had no successful
-    /// poll since.
+    /// The partitions for which one poll error has already been ignored, because the poll failed
+    /// while the application was processing records. A successful poll removes the partition from
+    /// this set.
     missed: BTreeSet<u32>,
     /// Renews the session while the caller processes records.
     heartbeat: Heartbeat,
@@ -70,8 +75,8 @@ pub struct Consumer {
     put_off: Vec<u32>,
     subscribed_at: Instant,
     session: Duration,
-    /// Whether partitions are being released. The coordinator does not know yet that this consumer
-    /// has stopped reading them.
+    /// Whether partitions have been removed from this consumer's assignment, and the consumer has
+    /// not yet confirmed to the group coordinator that it stopped reading them.
     releasing: bool,
     refusals: usize,
 }
@@ -155,13 +160,14 @@ impl Consumer {
     /// Waits up to [`ConsumerConfig::wait`] for records from any partition. The returned records
     /// count as processed for the next [`Consumer::commit`].
     ///
-    /// If a broker fails, the consumer continues with another one, without gaps or duplicates. If
-    /// its membership has expired, it rejoins the group and keeps its positions in the partitions
-    /// that it retains.
+    /// If a broker fails, the consumer continues with another broker, without gaps or duplicates.
+    /// If the consumer's membership has expired, it rejoins the group and keeps its positions in
+    /// the partitions that it retains.
     ///
-    /// Before partitions move to other members, this method returns an empty batch. The caller can
-    /// commit the processed records of those partitions until the next call, which releases them.
-    /// Until then the consumer keeps the partitions, for at most [`ConsumerConfig::work_max`].
+    /// Before partitions move to other members, this method returns an empty batch. That gives the
+    /// caller a chance to commit the records that it has processed from those partitions. The next
+    /// call to `poll` releases the partitions. If that call does not come within
+    /// [`ConsumerConfig::work_max`], other members may take them over.
     ///
     /// # Errors
     /// See [`ConsumeError`]. The position is kept, so the next call continues after the last record
@@ -204,8 +210,8 @@ impl Consumer {
             };
             let (partition, from, asked_at, result) = match outcome {
                 None => continue,
-                // Ignore the error. The known partitions can still be read while the coordinator is
-                // unavailable.
+                // Ignore a failure to refresh the list of partitions. The partitions that are
+                // already known can still be read while the coordinator is unavailable.
                 Some(Done::SubscriptionPolled(Err(_))) => continue,
                 Some(Done::SubscriptionPolled(Ok(subscribed))) => {
                     self.take_up(subscribed, false).await?;
@@ -229,14 +235,15 @@ impl Consumer {
                     self.refusals = 0;
                     self.missed.remove(&partition);
                     if polled.records.is_empty() && asked_at.elapsed() < self.wait() / 2 {
-                        // A broker that is shutting down ends its long-polls early. Switch to
-                        // another one.
+                        // The poll returned no records long before its wait was over. That suggests
+                        // that the broker is shutting down, so switch to another broker.
                         self.transport.pass_over(&answer.broker).await;
                     }
                     return Ok(self.take(partition, polled, &answer));
                 }
-                // The request may have timed out while the caller was busy, so the error may be
-                // stale. Ignore the first such error of a partition, and report the second.
+                // This request started before `poll` last returned, so it may have failed while the
+                // application was processing records, and the error may be out of date. Ignore the
+                // first such error for each partition. A second one is reported.
                 Err(CallError::Unavailable { .. })
                     if asked_at < self.returned_at && self.missed.insert(partition) => {}
                 Err(error) => self.refused(error).await?,
@@ -290,11 +297,11 @@ impl Consumer {
     async fn commit_starts(&mut self) -> Result<(), ConsumeError> {
         for (partition, offset) in self.places.unkept_starts() {
             match self.commit_at(partition, offset).await {
-                // If fenced, the partition belongs to another consumer now, as the next renewal
-                // will show.
+                // `Fenced` is not an error here. The partition now belongs to another consumer, and
+                // the next membership renewal will return the new assignment.
                 Ok(()) | Err(ConsumeError::Fenced { .. }) => {}
-                // The partition has not reached the start offset yet, and an offset beyond the end
-                // cannot be committed.
+                // The start offset is beyond the partition's current end, and brokers reject a
+                // commit of such an offset. Give up on committing the start position.
                 Err(ConsumeError::Call(error))
                     if error.problem_code() == Some(ProblemCode::OffsetOutOfRange) =>
                 {
@@ -346,9 +353,9 @@ impl Consumer {
         self.releasing || (shares && Instant::now() >= self.renewal_at())
     }
 
-    /// Returns when to request the assignment again. The interval is longer while there are
-    /// partitions in `put_off`, because each attempt to determine their start offsets delays
-    /// reading the other partitions.
+    /// Returns the time at which to request the partition assignment again. Each such request also
+    /// retries the start offset lookup for the partitions in `put_off`, which delays reading from
+    /// all other partitions. The interval is therefore longer while `put_off` is not empty.
     fn renewal_at(&self) -> Instant {
         let put_off = if self.put_off.is_empty() {
             Duration::ZERO
@@ -429,7 +436,8 @@ impl Consumer {
         self.transport
             .learn(subscribed.brokers.iter().map(|broker| &broker.api_base));
         if self.places.is_other_topic(subscribed.topic_id) {
-            // Responses in flight may belong to the deleted topic.
+            // The topic was deleted and recreated. Discard the requests in flight, because their
+            // responses may contain records of the deleted topic.
             self.in_flight = InFlight::default();
             self.assigned.clear();
         }
@@ -491,8 +499,8 @@ impl Consumer {
         given: &[SubscribedPartition],
         first: bool,
     ) -> Vec<(SubscribedPartition, Result<Option<Offset>, CallError>)> {
-        // Retry only on the first subscription. Later, an unavailable partition must not block the
-        // others.
+        // Retry failed lookups only during the first subscription. On later assignments, retrying
+        // an unavailable partition would block reading from all other partitions.
         let deadline = if first {
             self.transport.config().retry.deadline
         } else {
@@ -569,8 +577,8 @@ impl Consumer {
             _ if problem.taken_over == Some(true) => Err(self.failure(error)),
             ProblemCode::MemberFenced | ProblemCode::GroupBusy if self.config.group.is_some() => {
                 self.forget_membership();
-                // Pause before rejoining, because a new coordinator that is still starting up may
-                // alternately fence and admit the member.
+                // Pause before rejoining, to avoid a busy loop. A new coordinator that is still
+                // starting up may repeatedly accept the member's join and then reject its polls.
                 tokio::time::sleep(self.transport.config().retry.first).await;
                 self.join(false).await
             }

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The path of a pod's service account token that is issued for Pubsub.
+/// The path at which a Kubernetes pod mounts a service account token that is issued specifically
+/// for Pubsub.
 pub const TOKEN_FILE: &str = "/var/run/secrets/pubsub.dev/token";
 /// The path of every pod's default service account token. This token is also valid for the
 /// Kubernetes API, so it is sent only to brokers inside the Kubernetes cluster, and only when they
@@ -129,8 +130,10 @@ fn is_inside(url: &str) -> bool {
         .and_then(|url| Some(url.domain()?.to_owned()));
     host.is_some_and(
         |host| match host.split('.').collect::<Vec<_>>().as_slice() {
-            // Accept a bare host name, or `SERVICE.pubsub` for the default namespace. `pubsub` is
-            // not a top-level domain, but any other `SERVICE.NAMESPACE` could be a public domain.
+            // Accept a host name without dots, or a name of the form `SERVICE.pubsub`, where
+            // `pubsub` is the default namespace of a Pubsub installation. The latter is safe
+            // because `pubsub` is not a top-level domain. Any other `SERVICE.NAMESPACE` name could
+            // be a public domain, so longer names must contain the label `svc`.
             [_] | [_, "pubsub"] => true,
             labels => labels.contains(&"svc"),
         },

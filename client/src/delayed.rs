@@ -7,8 +7,9 @@ use pubsub_api::wire::delayed::{DelayedCancelled, DelayedList};
 use reqwest::Method;
 use std::time::Duration;
 
-/// The timeout of one attempt. It exceeds the time for which a broker waits for a failover or for a
-/// large cancellation to complete.
+/// The timeout of one request attempt. It is longer than the time for which a broker waits for a
+/// failover or for a large cancellation, so that the client does not give up before the broker
+/// responds.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
@@ -37,12 +38,13 @@ impl Admin {
         Ok(self.list_delayed(topic, 0, None).await?.count)
     }
 
-    /// Cancels the pending records of one delayed publish.
+    /// Cancels the pending records of the delayed publish with the given id.
     ///
     /// # Errors
-    /// `DELAYED_RECORD_NOT_FOUND` with status 404 if there are none; otherwise see [`CallError`]. A
-    /// request whose response is lost is not retried, because the retry could not distinguish
-    /// cancelled records from delivered ones.
+    /// `DELAYED_RECORD_NOT_FOUND` with status 404 if that publish has no pending records; otherwise
+    /// see [`CallError`]. A request whose response is lost is not retried. A retry that found no
+    /// pending records could not show whether they had been cancelled by the first request or
+    /// delivered.
     pub async fn cancel_delayed(
         &self,
         topic: &str,

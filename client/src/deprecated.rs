@@ -1,4 +1,5 @@
-//! The methods that take or return deprecated types. They stay for released programs.
+//! The methods that take or return deprecated types. They are kept so that programs written for
+//! earlier releases still compile.
 
 #![allow(deprecated)]
 

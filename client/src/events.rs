@@ -13,8 +13,9 @@ use tokio::time::Instant;
 /// Brokers send a keep-alive every five seconds. The connection is dropped if nothing arrives for
 /// this long.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
-/// If a stream ends sooner than this, the client assumes that the broker is shutting down and
-/// switches to another one. A new stream from the same broker would end just as soon.
+/// If an event stream ends less than this long after it was opened, the client assumes that the
+/// broker is shutting down, and reconnects to a different broker. A new stream from the same broker
+/// would probably end just as quickly.
 const LIFE_MIN: Duration = Duration::from_secs(1);
 /// The maximum length of a line, in bytes. A longer line cannot be an event.
 const LINE_BYTES_MAX: usize = 1 << 20;

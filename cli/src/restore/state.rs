@@ -17,8 +17,8 @@ use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tenants::Tenant;
 use std::collections::BTreeMap;
 
-/// The number of consumers whose progress is imported concurrently. Concurrent imports share
-/// commits.
+/// The number of consumers whose progress is imported concurrently. Importing concurrently is
+/// faster, because the brokers can write several imports in one commit.
 const PROGRESS_AT_ONCE: usize = 32;
 /// The maximum size of the delayed records in one request, unless the request has only one batch.
 const DELAYED_BYTES_MAX: usize = 1 << 20;
@@ -62,7 +62,8 @@ pub(super) async fn import_progress(
     let Some(file) = &topic.progress else {
         return Ok(());
     };
-    // Read the whole file first, because a download would stall the imports in flight.
+    // Read the whole file before starting any import. Otherwise the imports in flight would make no
+    // progress while this task waits for the next part of the file to download.
     let mut lines = origin.lines(file)?;
     let mut all = Vec::new();
     while let Some(progress) = lines.line::<Progress>().await? {
@@ -153,8 +154,8 @@ pub(super) async fn commit_offsets(
     Ok(())
 }
 
-/// Imports a topic's delayed records. Every run sends the same requests, so brokers recognize
-/// duplicates.
+/// Imports a topic's delayed records. If the restore is run again, it sends exactly the same
+/// requests, so the brokers recognize them as duplicates and do not store the records twice.
 pub(super) async fn import_delayed(
     backup: &Backup,
     origin: Origin<'_>,
@@ -229,8 +230,9 @@ pub(super) async fn create_grants(
 }
 
 /// Creates the missing tenants, and returns how many of the backup's tenants now exist in the
-/// cluster. A tenant with an `unfinished` topic is left for the next run, because its quotas might
-/// otherwise reject that run's records.
+/// cluster. `unfinished` lists the topics that could not be restored completely. A tenant that has
+/// such a topic is not created yet, because its quotas might reject the remaining records when the
+/// restore is run again.
 pub(super) async fn create_tenants(
     admin: &Admin,
     origin: Origin<'_>,
@@ -248,7 +250,8 @@ pub(super) async fn create_tenants(
     let mut restored = 0;
     while let Some((name, mut tenant)) = lines.line::<(String, Tenant)>().await? {
         if let Some(other) = existing.get(&name) {
-            // Ignore the owner, which differs if an operator has recreated the tenant.
+            // Exclude the owner from the comparison. The owner differs if the Kubernetes operator
+            // has recreated the tenant in this cluster.
             tenant.owner.clone_from(&other.owner);
             if *other == tenant {
                 restored += 1;

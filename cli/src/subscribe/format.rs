@@ -29,7 +29,8 @@ pub(crate) enum Format {
     Seed,
 }
 
-/// A record with everything that an exact copy needs.
+/// A record as `--format json` prints it. It includes everything that `pubsub publish --records`
+/// needs to publish an exact copy.
 #[derive(Serialize)]
 struct Exact<'a> {
     #[serde(flatten)]
@@ -86,7 +87,9 @@ impl Printer {
                 out.write_all(b"\n")
             }
             Format::Json => {
-                // For a text value only the characters matter, not how JSON encodes them.
+                // Print the original JSON text only if fitting the value on one line changed it.
+                // That is unnecessary for a value that a Kafka client published as plain text,
+                // because its JSON encoding is not part of the record.
                 let is_changed =
                     value != record.value.get() && !kafka.is_some_and(|form| form.text);
                 let exact = Exact {

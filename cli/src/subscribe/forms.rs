@@ -1,6 +1,6 @@
-//! The Kafka form of records, which `--format json` prints so that `pubsub publish --records` can
-//! make exact copies. Polls do not return the Kafka form, so this module reads it from the stored
-//! batches.
+//! Looks up the "Kafka form" of records: the Kafka-specific details of a record that a Kafka client
+//! published. `--format json` prints those details so that `pubsub publish --records` can make
+//! exact copies. Polls do not return them, so this module reads them from the stored batches.
 
 use super::PAUSE;
 use crate::exit::Failure;
@@ -19,7 +19,7 @@ use std::ops::Range;
 /// The maximum size of the cached batches, for all partitions together.
 const KEPT_BYTES_MAX: usize = 128 << 20;
 
-/// Finds the Kafka forms of one topic's records.
+/// Looks up the Kafka-specific details (`KafkaForm`) of one topic's records.
 pub(super) struct Forms {
     backup: Backup,
     topic: String,
@@ -34,7 +34,8 @@ struct Page {
     span: Range<Offset>,
     /// The Kafka batches in `span`. Other batches are omitted.
     batches: Vec<Batch>,
-    /// The Kafka forms of the upcoming records, decoded in advance.
+    /// The Kafka-specific details of the records that will be printed next, by offset. They are
+    /// decoded in advance.
     decoded: BTreeMap<Offset, KafkaForm>,
 }
 
@@ -50,8 +51,8 @@ impl Forms {
         }
     }
 
-    /// Returns the Kafka form of a record, if a Kafka client published it. Like a poll, it keeps
-    /// waiting while no broker responds.
+    /// Returns a record's Kafka-specific details, or `None` if the record was not published by a
+    /// Kafka client. If no broker responds, it keeps retrying, as a poll does.
     pub(super) async fn of(&mut self, record: &ReadRecord) -> Result<Option<KafkaForm>, Failure> {
         let ReadRecord {
             partition, offset, ..

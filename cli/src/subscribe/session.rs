@@ -22,8 +22,8 @@ const COMMIT_EVERY: Duration = Duration::from_millis(250);
 /// Stop waiting for the reader of a pipe once it has read nothing for this long. The reader may be
 /// waiting for this process to exit.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for the reader of a pipe after a signal. Also how long the reader may stall
-/// before the user is informed that the command is waiting for it.
+/// How long to wait, after a signal, for the program that reads this command's output to empty the
+/// pipe. During normal operation, the user is notified if that program reads nothing for this long.
 const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest interval between checks of the pipe. The pipe must be polled, because no event
 /// reports that it has become empty.
@@ -34,19 +34,24 @@ pub(super) struct Session<'a> {
     args: &'a SubscribeArgs,
     consumer: Consumer,
     printer: Printer,
-    /// Set if records are printed with their Kafka form.
+    /// Looks up the Kafka-specific details of records. `Some` only if the output format includes
+    /// those details.
     forms: Option<Forms>,
     sink: Sink,
-    /// When a record was last delivered, or added to an empty pipe.
+    /// When the program that reads this command's output last read a record, or when a record was
+    /// last written to an empty pipe. Used to detect that the program has stalled.
     progress_at: Instant,
     reader_is_gone: bool,
     /// The assigned partitions, as last reported to the user.
     partitions: Option<Vec<u32>>,
-    /// The end offset of each partition when it was assigned, if an option needs it.
+    /// The end offset that each partition had when it was assigned to this consumer. Only looked up
+    /// if an option such as `--until-end` or `--last` needs it.
     ends: BTreeMap<u32, Offset>,
-    /// Records that are held back until all partitions have been read.
+    /// With `--last`, the newest records seen so far. They are printed only after all partitions
+    /// have been read.
     newest: Option<Newest>,
-    /// The last delivered offset of each partition, if it is not committed yet.
+    /// For each partition, the offset of the last record that was delivered to the program reading
+    /// the output, if that offset has not been committed yet.
     uncommitted: BTreeMap<u32, Offset>,
     committed_at: Instant,
     left: u64,
@@ -102,9 +107,10 @@ impl<'a> Session<'a> {
             let batch = match polled {
                 Ok(batch) => batch,
                 Err(error) if passes(&error) => {
-                    // Each unavailable partition returns its own error, and the records of other
-                    // partitions are queued behind these errors. So pause only after one failure
-                    // per partition.
+                    // Pause only after as many failures as there are partitions. Each unavailable
+                    // partition makes one poll fail, and records from available partitions may be
+                    // queued behind those errors. Pausing after every failure would delay those
+                    // records.
                     failures += 1;
                     if failures >= self.consumer.partitions().len() {
                         failures = 0;
@@ -117,13 +123,15 @@ impl<'a> Session<'a> {
             let lag = batch.lag;
             self.tell(&batch);
             self.print(batch).await?;
-            // Wait for the reader now. The next poll may release partitions to other consumers, and
-            // after that their offsets can no longer be committed.
+            // Before polling again, wait until the program that reads the output has read the
+            // printed records. The next poll may release partitions to other consumers, and after
+            // that the offsets of those records can no longer be committed.
             self.await_reader().await;
             if self.is_unread() {
                 return Ok(());
             }
-            // The caller makes the last commit and reports whether it succeeded.
+            // Do not commit here after the last requested record. The final commit is made by
+            // `end`, which also reports whether it succeeded.
             if self.left > 0 && (lag == 0 || self.committed_at.elapsed() >= COMMIT_EVERY) {
                 // Ignore the result: `commit` has already reported any failure, and the next commit
                 // covers these offsets.
@@ -341,8 +349,9 @@ impl<'a> Session<'a> {
         if records.is_empty() {
             return Ok(());
         }
-        // Look up the Kafka forms before adding anything to the sink, because a signal may cancel
-        // the lookup.
+        // Look up the records' Kafka-specific details before adding any record to the output. A
+        // signal may cancel this future during a lookup, which must not leave records added but
+        // unwritten.
         let mut forms = vec![None; records.len()];
         if let Some(finder) = &mut self.forms {
             for (form, (_, record)) in forms.iter_mut().zip(&records) {
@@ -405,7 +414,8 @@ impl<'a> Session<'a> {
     /// Commits the printed records and leaves the group, so that the next consumer need not wait
     /// for this consumer's session to expire.
     pub(super) async fn end(mut self) -> Result<(), Failure> {
-        // After a signal, give the reader a moment to read the remaining output.
+        // If the command was interrupted by a signal, printed records may still be in the output
+        // pipe. Wait briefly for the next program to read them, so that they can be committed.
         let deadline = Instant::now() + READER_BRIEF_TIMEOUT;
         self.collect();
         while self.sink.pending() > 0 && !self.is_unread() && Instant::now() < deadline {
@@ -450,7 +460,7 @@ impl<'a> Session<'a> {
                     self.uncommitted.remove(&partition);
                     self.sink.forget(partition);
                 }
-                // Reported when the command exits.
+                // Print no warning here, because this error is reported when the command exits.
                 Err(ConsumeError::TakenOver) => {}
                 Err(error) => self.warn(&format!("commit failed: {error}")),
             }
@@ -467,8 +477,9 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Returns whether the error is temporary. Joining a group is idempotent, so a lost response only
-/// causes a delay.
+/// Returns whether a poll that failed with this error should be retried. That includes an unknown
+/// outcome: a poll may have to join the group, and joining is idempotent, so it is safe to repeat
+/// after a lost response.
 fn passes(error: &ConsumeError) -> bool {
     matches!(
         error,

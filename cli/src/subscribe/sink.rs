@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 
-/// A write of this size to a pipe is atomic, so the count of written bytes is exact even while the
-/// next write blocks.
+/// Maximum size of one write to a pipe, in bytes. Such a write is atomic: it either completes or
+/// blocks without writing anything. The count of written bytes therefore stays exact while a write
+/// is blocked.
 const PIPE_WRITE_BYTES: usize = 4_096;
 
 /// Where a record ends in the output.
@@ -90,8 +91,9 @@ impl Sink {
 
     /// Removes and returns the records that were delivered since the last call, in order.
     pub(super) fn take_delivered(&mut self) -> Vec<(u32, Offset)> {
-        // Load `written` before checking the pipe. Then a concurrent write, or another writer of
-        // the same pipe, can only make the result too small.
+        // Load `written` before querying how many bytes are still in the pipe. If this process or
+        // another one writes to the pipe in between, `delivered` is then too small. It is never too
+        // large, so no unread record is committed.
         let written = self.written.load(Ordering::SeqCst);
         let in_pipe = if self.tracks_pipe {
             ioctl_fionread(std::io::stdout()).unwrap_or(0)

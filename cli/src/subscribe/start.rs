@@ -99,7 +99,8 @@ fn ago(text: &str) -> Option<Timestamp> {
 /// Parses a time. If the text has no time zone, `zone` applies.
 fn time(text: &str, zone: TimeZone) -> Option<Timestamp> {
     let zoned = || text.parse::<Zoned>().ok().map(|time| time.timestamp());
-    // Reject a bracketed suffix, which parsing as a local time would silently ignore.
+    // Do not parse text with a bracketed time zone, such as `[Europe/Paris]`, as a local time. The
+    // local time parser would silently ignore the zone.
     let local = || {
         text.parse::<DateTime>()
             .ok()

@@ -46,8 +46,8 @@ pub(super) struct Command {
 }
 
 impl Command {
-    /// Checks that the program exists and is executable, so that no record is taken from the queue
-    /// in vain.
+    /// Checks that the program exists and is executable. The check runs at startup, so that the
+    /// worker does not take records from the queue that it cannot process.
     ///
     /// # Errors
     /// Returns a message for the user.
@@ -171,11 +171,12 @@ impl Command {
             .env_remove("TRACESTATE")
             .stdin(Stdio::piped())
             .stderr(Stdio::piped())
-            // A separate process group, so that Ctrl-C at a terminal reaches only the worker, which
-            // lets running commands finish.
+            // Run the command in its own process group, so that Ctrl-C at a terminal reaches only
+            // this worker process. The worker then lets running commands finish.
             .process_group(0);
         match &record.key {
-            // An environment variable cannot contain a NUL character.
+            // Encode a key that contains a NUL character as base64, because an environment variable
+            // cannot contain NUL.
             Some(key) if record.key_encoding.is_none() && key.contains('\0') => {
                 command
                     .env("PUBSUB_KEY", BASE64_STANDARD.encode(key))

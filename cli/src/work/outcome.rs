@@ -19,8 +19,8 @@ pub(super) enum Outcome {
 /// Additional information from an endpoint's response that accompanies an [`Outcome`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
-    /// The start of the response body. It is stored with the reason but not logged, because it may
-    /// quote the record.
+    /// The beginning of the response body. It is sent to the broker as part of the failure reason.
+    /// It is not logged, because the body may quote the record's content.
     pub(super) excerpt: String,
     /// The delay before the record's next attempt.
     pub(super) retry_after: Option<Duration>,

@@ -21,16 +21,16 @@ use std::time::{Duration, Instant, SystemTime};
 /// The default time limit of a request.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an idle connection is kept. It is shorter than the keep-alive timeouts of common
-/// servers, because a request that is sent just as the server closes the connection would fail and
-/// use up an attempt.
+/// How long an idle connection is kept for reuse. This is shorter than the keep-alive timeouts of
+/// common servers, so that the server does not close a connection just as a request is sent on it.
+/// Such a request would fail, and would use up one of the record's delivery attempts.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time and size limits for reading a response body. The status alone decides the outcome. The
 /// body is read only to include it in the failure reason, and so that the connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// While the endpoint is failing, a worker pauses for as long as the failure has lasted, within
-/// these bounds.
+/// The lower and upper bounds of the pause between requests while the endpoint is failing. Within
+/// these bounds, the pause grows with the time since the endpoint began to fail.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The longest time for which a `Retry-After` header can pause the processing of other records.
@@ -51,8 +51,8 @@ pub(super) struct PostArgs {
     post_ca_file: Option<PathBuf>,
 }
 
-/// The HTTP endpoint that records are sent to. It has its own HTTP client, which does not have the
-/// brokers' token.
+/// The HTTP endpoint that records are sent to. It has its own HTTP client, so that the token for
+/// the brokers is never sent to the endpoint.
 pub(super) struct Endpoint {
     url: Url,
     http: Client,
@@ -185,8 +185,10 @@ impl Endpoint {
         }
     }
 
-    /// Records a failure of the endpoint and returns how long to pause. The pause depends on the
-    /// elapsed time, so it is independent of `--workers`.
+    /// Records a failure of the endpoint, and returns how long to pause before the next request.
+    /// The pause grows with the time since the endpoint began to fail, not with the number of
+    /// failed requests. It therefore does not depend on how many requests run concurrently
+    /// (`--workers`).
     fn pause_after_failure(&self) -> Duration {
         let since = self.failing_since.get().unwrap_or_else(Instant::now);
         self.failing_since.set(Some(since));
@@ -196,19 +198,21 @@ impl Endpoint {
 }
 
 fn http_client(url: &Url, ca_file: Option<&Path>, time_limit: Duration) -> Result<Client, String> {
-    // Fails only if a provider is already installed.
+    // Ignore the error, which only means that a TLS crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = match ca_file {
         Some(file) => Client::builder().tls_certs_only(certificates(file)?),
         None if url.scheme() == "https" => Client::builder(),
-        // Plain HTTP must also work on a system without a certificate store.
+        // For an `http://` URL, load no certificates, so that the client can also be built on a
+        // system without a certificate store.
         None => Client::builder().tls_certs_only(Vec::new()),
     };
     builder
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
-        // The connect timeout must expire before the time limit, because exceeding the time limit
-        // counts as an attempt.
+        // The connect timeout must expire before the request's overall time limit. A failure to
+        // connect does not use up one of the record's delivery attempts, but exceeding the time
+        // limit does.
         .connect_timeout(CONNECT_TIMEOUT.min(time_limit / 2))
         .timeout(time_limit)
         .pool_idle_timeout(IDLE_TIMEOUT)
@@ -240,7 +244,7 @@ async fn start_of_body(mut response: Response) -> Vec<u8> {
             body.extend_from_slice(&chunk);
         }
     };
-    // After a timeout, the part that has arrived is enough.
+    // Ignore a timeout, and return the part of the body that has arrived by then.
     let _ = tokio::time::timeout(BODY_TIMEOUT, read).await;
     body
 }

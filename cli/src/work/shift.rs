@@ -22,7 +22,8 @@ pub(super) enum Target {
 pub(super) struct Shift<'a> {
     args: &'a WorkArgs,
     target: Target,
-    /// Whether the last request found the endpoint unreachable. Only changes are logged.
+    /// Whether the last request found the endpoint unreachable. A message is logged only when this
+    /// value changes.
     unreachable: Cell<bool>,
     done: Cell<u64>,
     failed: Cell<u64>,
@@ -105,8 +106,8 @@ impl<'a> Shift<'a> {
             ));
         }
         ended?;
-        // Ignore a closed output if all `--max` records were processed. The program that read the
-        // output has then missed nothing.
+        // If all `--max` records were processed, do not fail because standard output was closed.
+        // There was nothing left to print at that point.
         if let Some(broken) = self
             .broken
             .take()
@@ -128,8 +129,9 @@ impl<'a> Shift<'a> {
         self.broke.notify_one();
     }
 
-    /// Stops running commands at the second signal or at the end of the grace period, and returns
-    /// at the next signal.
+    /// Handles further signals once the worker has begun to stop. At the second signal, or when the
+    /// grace period ends, it stops the running commands or requests. It returns at the next signal
+    /// after that, and the caller then exits without waiting.
     async fn hurried(&self) {
         self.interrupted.notified().await;
         // Ignore the result, because the commands are stopped both when the grace period ends and
@@ -153,8 +155,9 @@ impl<'a> Shift<'a> {
         match &self.target {
             Target::Command(command) => {
                 let outcome = command.run(topic, group, taken, stopped).await;
-                // Commands share this process's standard output. If it is broken, the record did
-                // not cause the failure.
+                // Commands write to this process's standard output. If a command failed while that
+                // output is unwritable, the record is probably not the cause, so report `CannotRun`
+                // instead of a failed attempt.
                 let has_failed =
                     matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
                 let fault = has_failed.then(output::fault).flatten();
@@ -238,8 +241,8 @@ impl<'a> Shift<'a> {
                     Failure::local(reason)
                         .hint("the record was returned to the queue, and the worker stopped"),
                 );
-                // Yield so that the worker sees the stop request before it takes the next record,
-                // which may be the same one.
+                // Yield, so that the worker loop notices the stop request before it takes another
+                // record from the queue. Otherwise it might take the record that was just returned.
                 tokio::task::yield_now().await;
                 Err(given_back)
             }

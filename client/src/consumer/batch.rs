@@ -26,7 +26,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Creates a batch from the part of a response that is returned to the caller.
+    /// Creates a batch from a poll response. `polled` must contain only the records that are to be
+    /// returned to the application.
     pub(super) fn of(partition: u32, polled: Polled, answer: &Answer) -> Self {
         Self {
             records: polled.records,

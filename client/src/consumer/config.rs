@@ -40,10 +40,12 @@ pub struct ConsumerConfig {
     /// start offset. If a partition is unavailable, the lookup is retried later. Subscribing fails
     /// only if no partition is available.
     pub start: Start,
-    /// Whether a group member commits its start position if the group has no committed offset. A
-    /// member that takes over before any record is committed then starts at the same position. Set
-    /// this to `false` to reread records that the group has committed: `start` then applies
-    /// regardless of the group's offsets.
+    /// Whether a group member commits its start position in partitions where the group has no
+    /// committed offset. If another member takes over such a partition before any record is
+    /// committed, it then starts at the same position.
+    ///
+    /// Set this to `false` to reread records that the group has already committed. `start` then
+    /// applies regardless of the group's committed offsets.
     pub commit_start: bool,
     /// The broker to read from, if it has a replica of the partition.
     pub prefer_replica: Option<u32>,

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-/// Renews the session in one background task that runs on a timer for the consumer's whole
-/// lifetime. Spawning a task for each batch would not work, because the new task might never run if
-/// the caller blocks its thread.
+/// Renews the group session from a single background task, which runs on a timer for the consumer's
+/// whole lifetime. Spawning a new task for each batch would not work: if the application blocks its
+/// thread while it processes the batch, the new task might never start.
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     work: Arc<Mutex<Work>>,
@@ -30,8 +30,8 @@ struct Work {
 }
 
 impl Heartbeat {
-    /// Creates a heartbeat that is idle until the consumer is a member. Processing a batch may then
-    /// take up to `work_max`.
+    /// Creates a heartbeat, which sends nothing until the consumer has joined a group. `work_max`
+    /// is how long the session keeps being renewed while the application processes one batch.
     pub(super) fn new(work_max: Duration) -> Self {
         let work = Work {
             renewal: None,
@@ -69,7 +69,8 @@ impl Heartbeat {
                         lock(&work).taken_over = true;
                         return;
                     }
-                    // If the membership has ended for another reason, the next poll detects it.
+                    // Other errors are ignored here. If the consumer has lost its membership, its
+                    // next poll detects that.
                 }
             }
         });

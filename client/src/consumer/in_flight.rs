@@ -24,8 +24,9 @@ pub(super) enum Done {
     SubscriptionPolled(Result<Subscribed, CallError>),
 }
 
-/// The requests in flight. Each runs in its own task, so that a timely response does not time out
-/// while the caller is busy.
+/// The requests in flight. Each request runs in its own task, so that its response is received even
+/// while the application is processing records. Otherwise a request could time out although the
+/// broker responded in time.
 #[derive(Default)]
 pub(super) struct InFlight {
     tasks: JoinSet<Done>,

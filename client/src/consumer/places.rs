@@ -1,10 +1,11 @@
-//! Tracks a consumer's position in each partition, and decides where a newly assigned partition
-//! starts. The module is pure: the caller resolves a configured start to an offset.
+//! Tracks a consumer's position in each partition, and decides where reading starts in a newly
+//! assigned partition. This module does no IO, so the caller must look up the offset for a start
+//! position such as "latest".
 //!
 //! If a partition is assigned to the same consumer again, the consumer continues at its previous
-//! position, so that renewing a membership skips no unread record. This requires the group's
-//! committed offset to be the one that the consumer last saw or tried to commit. If another client
-//! has changed the committed offset, the consumer resumes from that offset instead.
+//! position, so that renewing a membership skips no unread record. The exception is when another
+//! client has changed the group's committed offset in the meantime. The consumer then resumes from
+//! that committed offset.
 
 use super::config::{ConsumerConfig, Start};
 use pubsub_api::ids::{Offset, TopicId};
@@ -20,8 +21,8 @@ struct Position {
     finished: Option<Offset>,
     /// The group's last known committed offset (−1: none).
     committed: i64,
-    /// The last offset that this consumer tried to commit, unless the commit was rejected. It may
-    /// have been committed.
+    /// The offset in this consumer's most recent commit request, or `None` if that request was
+    /// rejected. If the response was lost, this offset may or may not be committed.
     tried: Option<i64>,
     /// The first offset that is not committed.
     start: Offset,
@@ -62,9 +63,10 @@ pub(super) enum Beginning {
 }
 
 impl Beginning {
-    /// Replaces `Latest` with `Since(since)` if `since` is given, in milliseconds since 1970. A
-    /// consumer that starts reading a partition late then misses no record that was published after
-    /// that time.
+    /// If `since` is given, replaces `Latest` with `Since(since)`. `since` is a time in
+    /// milliseconds since 1970, normally the time at which the consumer was created. A consumer
+    /// that begins to read a partition later than that would otherwise miss the records published
+    /// in between.
     pub(super) fn late(self, since: Option<i64>) -> Self {
         match (self, since) {
             (Self::Latest, Some(ms)) => Self::Since(ms),
@@ -94,9 +96,10 @@ impl Places {
         }
     }
 
-    /// Records the topic's id, and returns true if it has changed because the topic was deleted and
-    /// recreated. In that case all positions are discarded. The configured start no longer applies
-    /// either, because all records are newer than this consumer.
+    /// Records the topic's id. Returns true if the id has changed, which means that the topic was
+    /// deleted and recreated. In that case all positions are discarded. The configured start
+    /// position is discarded too, because every record of the new topic was published after this
+    /// consumer started and must be read.
     pub(super) fn is_other_topic(&mut self, id: Option<TopicId>) -> bool {
         let before = self.topic;
         self.topic = id.or(before);
@@ -118,7 +121,9 @@ impl Places {
         if place.is_some_and(|place| !self.grouped || known(place)) {
             return Beginning::Kept;
         }
-        // A group resumes at its committed offset, unless the consumer is configured to reread.
+        // Apply the configured start position only if the group has no committed offset. The
+        // exception is a consumer that does not commit its start position (`commit_start` is false,
+        // or it has no group): its configured start overrides a committed offset.
         let first = first && (!self.keeps_starts() || has_no_position(given));
         let open = place.is_none() && (first || (self.grouped && has_no_position(given)));
         match self.start {
@@ -131,8 +136,9 @@ impl Places {
             | Start::Timestamp(_)
             | Start::Offset(_)
             | Start::Earliest => {
-                // Without a group, read an added partition from 0: all its records are newer than
-                // the consumer.
+                // A consumer without a group gets a new partition after it has subscribed only if
+                // the partition was just created. Read such a partition from offset 0, because all
+                // its records were published after the consumer started.
                 Beginning::At(if first || self.grouped {
                     behind(given.committed)
                 } else {
@@ -142,14 +148,15 @@ impl Places {
         }
     }
 
-    /// Returns whether this is a group member that starts at the group's committed offsets and
-    /// commits its start position for other members.
+    /// Returns whether this consumer is a group member with `commit_start` enabled. Such a member
+    /// resumes at the group's committed offset if there is one, and otherwise commits its own start
+    /// position.
     fn keeps_starts(&self) -> bool {
         self.grouped && self.commit_start
     }
 
-    /// Returns the offset at which the group resumes in a newly assigned partition, if that offset
-    /// overrides a configured start position.
+    /// Returns the offset at which reading resumes in a newly assigned partition, if the group's
+    /// committed offset overrides the configured start position. Otherwise returns `None`.
     pub(super) fn resumes(&self, given: &SubscribedPartition) -> Option<Offset> {
         let new = !self.by_partition.contains_key(&given.partition);
         let passed_over =
@@ -169,8 +176,9 @@ impl Places {
             // This consumer's last commit succeeded, but the response was lost.
             place.committed(committed);
         }
-        // These kinds of start position must be committed. Otherwise a member that takes over later
-        // would resolve them to a different offset, or ignore them.
+        // A start position of one of these kinds must be committed, in case another member takes
+        // over the partition. That member would otherwise look up a different offset for `Latest`
+        // or `Timestamp`, and would ignore `Offset`.
         let moves = matches!(
             self.start,
             Start::Latest | Start::Timestamp(_) | Start::Offset(_)
@@ -178,8 +186,8 @@ impl Places {
         place.keep = keeps_starts && moves && has_no_position(given);
     }
 
-    /// Returns the start positions that must be committed, as the partition and the offset before
-    /// the start (−1: none).
+    /// Returns the start positions that still have to be committed. Each entry is a partition and
+    /// the offset to commit, which is the start offset minus one (−1 for a start at offset 0).
     pub(super) fn unkept_starts(&self) -> Vec<(u32, i64)> {
         let unkept = self.by_partition.iter().filter(|(_, place)| place.keep);
         unkept
@@ -201,8 +209,9 @@ impl Places {
             .map_or(0, |place| place.next)
     }
 
-    /// Advances the position over records that were read from [`Self::next`]. Returns the records
-    /// for the caller, in order and without duplicates.
+    /// Processes the records of a poll that began at [`Self::next`], and advances the position past
+    /// them. Returns the records to pass to the application, in order and without any that were
+    /// already returned.
     pub(super) fn hand_out(
         &mut self,
         partition: u32,
@@ -221,8 +230,8 @@ impl Places {
             }
             fresh
         });
-        // Compaction and retention leave gaps in the offsets. The broker reports where the next
-        // records are.
+        // Advance to the broker's `next_offset` if it is higher. That skips offsets whose records
+        // were removed by compaction or retention.
         place.next = place.next.max(next_offset);
         records
     }
@@ -282,14 +291,15 @@ impl Places {
     }
 }
 
-/// Returns whether the group has no committed offset. For older brokers this is also true if the
-/// group has committed a position at the very start of the partition, because they do not report
-/// that position.
+/// Returns whether the group has no committed offset in the partition. Older brokers do not send
+/// `has_position`. With them, this function also returns true if the group has committed the
+/// position before the first record (offset −1).
 fn has_no_position(given: &SubscribedPartition) -> bool {
     given.committed < 0 && !given.has_position
 }
 
-/// Returns the offset after `offset`, which is −1 for none.
+/// Returns the offset at which reading resumes after the committed offset `offset`. A committed
+/// offset of −1 (nothing committed) gives 0.
 fn behind(offset: i64) -> Offset {
     u64::try_from(offset.saturating_add(1)).unwrap_or_default()
 }
@@ -340,8 +350,8 @@ mod tests {
         })
     }
 
-    /// A member that was assigned a partition with the committed offset `committed`, and has
-    /// returned the records below `end`.
+    /// Returns the positions of a group member that was assigned partition 0 with the committed
+    /// offset `committed`, and has since passed all records below `end` to the application.
     fn reading(committed: i64, end: Offset) -> Places {
         let mut places = member(Start::Committed);
         places.begin(&given(committed), Some(behind(committed)));

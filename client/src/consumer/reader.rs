@@ -17,7 +17,8 @@ pub(super) struct Reader {
     topic: String,
     group: Option<GroupId>,
     consumer: Option<ConsumerId>,
-    /// Distinguishes a group member from another one with the same consumer id.
+    /// A random id for this `Consumer`. It lets the coordinator distinguish two group members that
+    /// use the same consumer id.
     instance: Option<String>,
     standby: bool,
     /// The partitions that a consumer without a group reads. Empty means all.
@@ -52,12 +53,14 @@ impl Reader {
         let given = &subscribed.partitions;
         let only: &[u32] = match self.partitions.as_slice() {
             _ if self.group.is_some() => return given.clone(),
-            // Older brokers do not list partitions.
+            // Older brokers do not list the topic's partitions in the response. In that case, read
+            // only partition 0.
             [] if given.is_empty() => &[0],
             [] => return given.clone(),
             only => only,
         };
-        // A partition that does not exist is still polled, so that the brokers report the error.
+        // If a configured partition is not in the response, create a placeholder entry for it. The
+        // partition is then polled anyway, so that a broker reports that it does not exist.
         let unknown = |partition| SubscribedPartition {
             partition,
             start_offset: subscribed.start_offset,
@@ -76,8 +79,9 @@ impl Reader {
             .collect()
     }
 
-    /// Builds the request that joins the group or renews the membership. If a member omits `owned`,
-    /// the request only renews its session.
+    /// Builds the request that joins the group or renews the membership. `owned` lists the
+    /// partitions that the member currently reads. If an existing member passes `None`, the request
+    /// only renews its session.
     pub(super) fn subscription(&self, owned: Option<Vec<u32>>) -> Request {
         Request::new(Method::POST, "/subscribe").json(&SubscribeRequest {
             topic: self.topic.clone(),

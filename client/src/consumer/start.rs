@@ -15,7 +15,7 @@ pub(super) fn now_ms() -> i64 {
 }
 
 /// Returns the offset at which reading starts in a partition, or `None` to keep the consumer's
-/// previous position. New attempts may start until `deadline` has elapsed.
+/// previous position. A failed request to a broker is retried until `deadline` has elapsed.
 ///
 /// # Errors
 /// See [`CallError`]. Nothing is changed.

@@ -25,7 +25,8 @@ pub(super) struct Declared {
 /// Returns a message with the problem and its line number.
 pub(super) fn declared(text: &str) -> Result<Declared, String> {
     let mut declared = Declared::default();
-    // JSON documents may follow each other without a separator.
+    // Try JSON first. A JSON file may contain several documents in a row without a separator, so
+    // parse it as a stream.
     let json: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text)
         .into_iter()
         .collect();
@@ -119,7 +120,8 @@ impl Declared {
     fn request(&mut self, printed: Printed) -> TopicCreation {
         let config = printed.config;
         if config.owner.is_some() {
-            // The owner of the original topic does not manage the new one.
+            // Do not copy the owner, because the program that manages the original topic does not
+            // manage the new one. Report the setting as ignored.
             self.left_out.insert("owner".to_owned());
         }
         let partitions = Some(printed.partition_count);

@@ -1,8 +1,9 @@
-//! Converts a record to a CloudEvents 1.0 request, following the HTTP binding. A record that is
-//! already an event according to the Kafka binding is sent as that event.
+//! Converts a record to an HTTP request in the CloudEvents 1.0 format, following the CloudEvents
+//! HTTP binding. If the record already is a CloudEvent according to the CloudEvents Kafka binding,
+//! that event is sent instead of a new one.
 //!
-//! The only header names that a record can choose are `ce-*` names, and every value is encoded or
-//! validated.
+//! A record cannot inject arbitrary HTTP headers. It can only add headers whose names start with
+//! `ce-`, and every header value is encoded or validated.
 
 use crate::work::value::value;
 use base64::Engine;
@@ -19,8 +20,8 @@ const DEFAULT_TYPE: &str = "dev.pubsub.record";
 /// The maximum total size of the headers. Few servers accept more, and many would close the
 /// connection instead of responding.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// The characters that the HTTP binding percent-encodes in header values, in addition to non-ASCII
-/// bytes.
+/// The ASCII characters that the CloudEvents HTTP binding requires to be percent-encoded in header
+/// values. Non-ASCII bytes are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The content of a request.
@@ -90,7 +91,8 @@ fn delivery_id(topic: &str, record: &ReadRecord) -> String {
         .collect()
 }
 
-/// Returns the attributes in the record's `ce_*` headers, and the media type that it declares.
+/// Returns the CloudEvents attributes in the record's `ce_*` headers, and the content type that the
+/// record's headers declare, if any.
 fn own_event(record: &ReadRecord) -> (BTreeMap<String, String>, Option<String>) {
     let headers: BTreeMap<String, &RawValue> =
         serde_json::from_str(record.headers.get()).unwrap_or_default();
@@ -187,7 +189,7 @@ fn content_type(record: &ReadRecord) -> &'static str {
     }
 }
 
-/// Returns the content type and body of a record that is an event.
+/// Returns the content type and request body for a record that already is a CloudEvent.
 fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String, Vec<u8>) {
     let media_type = declared_type.unwrap_or_else(|| content_type(record).to_owned());
     let essence = media_type
@@ -199,11 +201,13 @@ fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String,
     let is_json = record.value_encoding.is_none()
         && (essence.ends_with("/json") || essence.ends_with("+json"));
     let body = match value(record) {
-        // In Kafka, an event without data is a record without a value.
+        // Send an empty body for a null value. The CloudEvents Kafka binding represents an event
+        // without data as a record without a value.
         _ if record.value.get() == "null" => Vec::new(),
-        // A consumer cannot distinguish a text value from a JSON string. If the content type is
-        // JSON, send the value as a quoted JSON string, unless its text is itself a JSON object or
-        // array.
+        // Brokers return both plain text values and JSON strings as JSON strings, so the original
+        // form is unknown here. If the event's content type is JSON, send the value as a quoted
+        // JSON string. The exception is text that is itself a JSON object or array, which is sent
+        // unquoted.
         text if is_json && !is_document(&text) => record.value.get().as_bytes().to_vec(),
         bytes => bytes,
     };
@@ -252,8 +256,9 @@ fn encoded(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODED).to_string()
 }
 
-/// Returns equivalent JSON in printable ASCII. In valid JSON, tabs and line breaks occur only
-/// between tokens, and all other characters that need replacing occur only in strings.
+/// Converts valid JSON to equivalent JSON that contains only printable ASCII. Tabs and line breaks
+/// are removed, which is safe because they can occur only between tokens. All other unprintable or
+/// non-ASCII characters can occur only inside strings, so they are replaced with `\u` escapes.
 fn ascii_json(json: &str) -> String {
     let mut ascii = String::with_capacity(json.len());
     for character in json.chars() {

@@ -5,10 +5,12 @@ use pubsub_core::limits::WORK_REASON_BYTES_MAX;
 use reqwest::Url;
 use std::time::{Duration, SystemTime};
 
-/// Without a lower bound, `Retry-After: 0` would use up all attempts at once.
+/// The shortest delay that a `Retry-After` header can request. Without this bound, `Retry-After: 0`
+/// would use up all of a record's delivery attempts almost instantly.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
-/// A path segment of at least this length may be a token.
+/// A segment of the endpoint URL's path that has at least this many bytes is treated as a possible
+/// secret token.
 const TOKEN_BYTES_MIN: usize = 12;
 
 /// The class of an HTTP status code. Each variant is a row of the table in docs/guides/push.md.
@@ -48,8 +50,9 @@ pub(super) fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
     Some(delay.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX))
 }
 
-/// Returns the start of a response body as one line. Error pages often quote the request, in any
-/// encoding, so the body is left out if the URL has a part that may be a credential.
+/// Returns the beginning of a response body as one line. Returns an empty string if any part of the
+/// URL may be a credential. Error pages often quote the request URL, possibly in an encoded form,
+/// so the body could then reveal that credential.
 pub(super) fn excerpt(body: &[u8], url: &Url) -> String {
     let may_have_credentials = !url.username().is_empty()
         || url.password().is_some()

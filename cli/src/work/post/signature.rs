@@ -9,23 +9,23 @@ use std::path::Path;
 
 const VARIABLE: &str = "PUBSUB_WEBHOOK_SECRET";
 const OPTION: &str = "--webhook-secret-file";
-/// The sizes that the specification allows.
+/// The lengths of a secret, in bytes, that the Standard Webhooks specification allows.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 /// The maximum number of secrets. It is limited because the body is hashed once for each secret.
 const SECRETS_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The keys that sign each request: more than one during a rotation. It is not `Debug`, so that it
-/// cannot be logged.
+/// The keys with which each request is signed. There is more than one key while secrets are being
+/// rotated. The type deliberately does not implement `Debug`, so that the keys cannot be logged.
 pub(super) struct Secrets(Vec<Hmac<Sha256>>);
 
 impl Secrets {
-    /// Reads the secrets from the file, or else from the environment. Returns `None` if neither is
-    /// given.
+    /// Reads the secrets from `file` if it is given, and otherwise from the environment variable.
+    /// Returns `None` if neither is set.
     ///
     /// # Errors
-    /// Returns a message that quotes neither a secret nor the file's name, which may be a secret
-    /// passed by mistake.
+    /// Returns a message for the user. The message contains no secret. It omits the file name too,
+    /// because the user may have passed a secret as the file name by mistake.
     pub(super) fn load(file: Option<&Path>) -> Result<Option<Self>, String> {
         let (source, text) = match (file, std::env::var_os(VARIABLE)) {
             (Some(file), _) => {

@@ -43,7 +43,8 @@ struct Spec {
     partitioner: Option<Partitioner>,
     #[serde(deserialize_with = "duration")]
     dedup_window: Option<u64>,
-    // Only the operator implements these fields.
+    // The following fields are accepted but ignored, because only the Kubernetes operator
+    // implements them.
     encryption: Option<IgnoredAny>,
     adoption_policy: Option<IgnoredAny>,
     deletion_policy: Option<IgnoredAny>,
