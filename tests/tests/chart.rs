@@ -35,7 +35,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-/// Returns every variant with the objects that it renders.
+/// Renders the chart with each test values file. Returns each file's name with the rendered
+/// objects.
 fn rendered() -> Vec<(String, Vec<Object>)> {
     variants()
         .into_iter()
@@ -62,7 +63,8 @@ fn every_variant_renders_as_it_is_kept() {
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut complaints = Vec::new();
     for (name, file) in variants() {
-        // The Topic CRD is long, never varies, and has its own test.
+        // Leave the CRDs out of the golden files. The Topic CRD is long, does not depend on the
+        // values, and has its own test.
         let args: [&str; 4] = ["-f", &file, "--set", "crds.install=false"];
         let text = render(&args);
         let kept = root().join(format!("tests/golden/chart/{name}.yaml"));
@@ -395,13 +397,14 @@ fn logs_of_the_charts_test_can_be_read_after_it() {
 
 #[test]
 fn no_label_is_given_twice() {
-    // These common labels collide with existing ones. The ServiceMonitors also set `release`, and
-    // the chart itself sets the other two.
+    // Set common labels whose keys are already used elsewhere in the chart. The ServiceMonitors set
+    // `release`, and the chart sets the other two keys among its standard labels.
     let common = r"commonLabels.release=a,commonLabels.app\.kubernetes\.io/part-of=b,commonLabels.helm\.sh/chart=c";
     let everything = root().join("charts/pubsub/ci/everything-values.yaml");
     let text = render(&["-f", everything.to_str().unwrap(), "--set", common]);
     for document in serde_yaml::Deserializer::from_str(&text) {
-        // Unlike JSON values, YAML values reject duplicate keys.
+        // Parse into a YAML value, because that fails on duplicate keys. Parsing into a JSON value
+        // would silently accept them.
         let object = serde_yaml::Value::deserialize(document).unwrap();
         let Some(labels) = object
             .get("metadata")
@@ -487,8 +490,8 @@ fn a_namespace_may_be_a_number() {
 
 #[test]
 fn a_chart_that_this_one_is_a_part_of_may_switch_it() {
-    // A parent chart can use `condition: pubsub.enabled`. Helm also passes that value to this
-    // chart, as `enabled`, so this chart must accept it.
+    // A parent chart can enable this chart with `condition: pubsub.enabled`. Helm then also passes
+    // that value to this chart under the name `enabled`, so this chart's schema must accept it.
     assert_eq!(
         objects::parse(&render(&["--set", "enabled=true"])).len(),
         objects::parse(&render(&[])).len()
@@ -651,6 +654,7 @@ fn pods_set_only_variables_that_their_program_reads() {
                 .unwrap()
                 .iter()
                 .map(|env| env["name"].as_str().unwrap());
+            // Two variables are valid although they are not in the program's configuration.
             // `PUBSUB_LOG` is read when logging starts, before the configuration is parsed.
             // `BROKER_API` is read by the CLI in the same pod.
             let unknown = set
@@ -783,8 +787,8 @@ fn the_notes_have_lines_to_try_and_shout_what_is_off() {
             && notes.contains("NOT TOLERATED (!)"),
         "{notes}"
     );
-    // Only root may listen on local port 80, so the notes must suggest forwarding from another
-    // port.
+    // The post-install notes suggest a `kubectl port-forward` command. Only root may listen on
+    // local port 80, so the command must use another local port when the Service uses port 80.
     let notes = helm::notes(&["--set", "broker.service.port=80"]);
     assert!(
         notes.contains("service/pubsub 8080:80 ") && !notes.contains("127.0.0.1:80/"),
@@ -903,7 +907,7 @@ fn the_manifests_are_what_the_chart_renders() {
 
 #[test]
 fn the_values_of_an_older_chart_render_as_the_defaults_do() {
-    // These are the values that `helm upgrade --reuse-values` would keep.
+    // Simulate `helm upgrade --reuse-values` from an older chart, whose values lack these keys.
     let older = render(&[
         "--set-json",
         "tls=null,kafka=null,auth.mode=null,operator.adoptUnmanaged=null",
@@ -933,8 +937,8 @@ fn the_schema_knows_every_setting_and_no_other() {
     assert_none(values::open_objects(), "add additionalProperties: false");
 }
 
-/// Submits every variant to an API server as an installation would, with field validation and
-/// admission.
+/// Renders the chart with each test values file, and submits the objects to a Kubernetes API
+/// server. Field validation and admission checks apply, as in a real installation.
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_api_server_takes_every_variant() {

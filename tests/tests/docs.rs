@@ -1,9 +1,9 @@
-//! Runs the documentation: every shell block of `docs/reference/api.md` and of the guides must
-//! behave as documented against real brokers.
+//! Tests the examples in the documentation. Every shell block in `docs/reference/api.md` and in the
+//! guides must behave as documented against real brokers.
 //!
-//! CONTRIBUTING.md describes the convention. One bash runs all `sh` blocks of a document in order,
-//! exactly as written. A `json` or `text` block directly after an `sh` block is the expected output
-//! of its last command.
+//! A single bash process runs all `sh` blocks of a document in order, exactly as written. A `json`
+//! or `text` block directly after an `sh` block is the expected output of that block's last
+//! command. CONTRIBUTING.md describes this convention.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,13 +17,14 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// Longest time that one document may take.
+/// The maximum time for running all shell blocks of one document.
 const DOCUMENT_DEADLINE: Duration = Duration::from_secs(120);
 /// The wildcard in expected JSON output. As an object member or list element, it matches any number
 /// of further members or elements.
 const MORE: &str = "…";
-/// Shell code that runs before a document's blocks, and wraps `curl`. Streams never end, so they
-/// are cut off after a few seconds. Every other request must get a successful response.
+/// Shell code that runs before a document's blocks. It wraps `curl` in a function. The function
+/// ends streaming requests (`-N`) after a few seconds, because streams never end by themselves. It
+/// fails if any other request gets an error response.
 const PRELUDE: &str = r#"set -euo pipefail
 curl() {
     case " $* " in
@@ -104,8 +105,9 @@ fn blocks(document: &str) -> Vec<Block> {
     found
 }
 
-/// Compares JSON. `"<anything>"` matches any value, and a member or element `…` matches any further
-/// ones.
+/// Returns whether the actual JSON `got` matches the documented JSON `shown`. In `shown`, a string
+/// such as `"<anything>"` matches any value. An object member or list element `…` matches any
+/// number of further members or elements.
 fn fits(shown: &Value, got: &Value) -> bool {
     match (shown, got) {
         (Value::String(text), _) if is_placeholder(text) => true,
@@ -328,8 +330,9 @@ fn rust_project(directory: &Path, guide: &[Block]) {
         .replace("../pubsub/client", client.to_str().unwrap());
     std::fs::create_dir_all(directory.join("src")).unwrap();
     let package = "[package]\nname = \"orders\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n";
-    // The lock file pins the workspace's versions, so nothing is fetched. The features differ, so
-    // the crates are recompiled, without optimization.
+    // The project gets a copy of the workspace's lock file, so that Cargo downloads nothing. Its
+    // dependencies use different features than the workspace, so Cargo must compile them again.
+    // This profile does that without optimization or debug information.
     let profile = "[profile.dev]\ndebug = false\n";
     std::fs::write(
         directory.join("Cargo.toml"),
@@ -357,8 +360,9 @@ async fn build_rust(directory: &Path) -> PathBuf {
     target.join("debug/orders")
 }
 
-/// Runs a program and returns its output. With `goes_on`, the program does not exit by itself, and
-/// is interrupted once it has printed as many lines as `shown`.
+/// Runs a program and returns its output. Set `goes_on` for a program that does not exit by itself.
+/// Such a program is interrupted once it has printed as many lines as the expected output `shown`
+/// has.
 async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
     let mut child = Command::new(program)
         .stdout(Stdio::piped())

@@ -1,6 +1,9 @@
-//! Tests of the chart and the operator in a real cluster. They subject one release with default
-//! values to typical usage and typical cluster failures. `make kind-test` sets everything up, and
-//! the tests run sequentially. `tests/kind/test.sh --quick` skips the tests in `long`.
+//! Tests of the Helm chart and the operator in a real Kubernetes cluster. The tests share one Helm
+//! release with default values, and expose it to typical usage and typical cluster failures. They
+//! run sequentially.
+//!
+//! `make kind-test` sets everything up. `tests/kind/test.sh --quick` skips the tests in the module
+//! `long`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,14 +32,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// How long the deletion of a namespace may take, if its release was uninstalled while Topic
-/// objects still existed.
+/// The maximum time for deleting a namespace whose Helm release was uninstalled while Topic objects
+/// still existed.
 const NAMESPACE_END_MAX: Duration = Duration::from_secs(60);
 
 const NAMESPACE: &str = "pubsub-test";
 const OTHER_NAMESPACE: &str = "pubsub-left";
 
-/// The release shared by all tests that do not remove it. The first test that needs it installs it.
+/// The Helm release that the tests share. It is `None` until a test needs it and installs it, and
+/// again after a test has uninstalled it.
 static RELEASE: Mutex<Option<Arc<Release>>> = Mutex::const_new(None);
 
 /// Exclusive access to the shared release.
@@ -47,7 +51,7 @@ struct Held<'a> {
 
 async fn release() -> Held<'static> {
     let mut place = RELEASE.lock().await;
-    // A failed test may have left a node stopped.
+    // Start all Kubernetes nodes, because an earlier test may have failed while a node was stopped.
     node::start_all().await;
     if place.is_none() {
         forget(OTHER_NAMESPACE).await;
@@ -77,7 +81,9 @@ async fn topic(release: &Arc<Release>, name: &str) -> (String, Topic) {
     (name, topic)
 }
 
-/// Stops the load, prints its results, and checks its history against all replicas.
+/// Stops the background publishers and readers, and prints their statistics. Checks the responses
+/// that they got against the logs of all `replicas`. Also checks that acknowledgements never
+/// stopped for `pause_max` or longer.
 async fn judge(load: Load, topic: &Topic, replicas: &[u32], fault: &str, pause_max: Duration) {
     let loaded = load.stop().await;
     loaded.report(fault);

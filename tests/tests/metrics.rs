@@ -87,7 +87,8 @@ fn faults(text: &str) -> Vec<String> {
     faults
 }
 
-/// Checks a metrics exposition. With `PROMTOOL=/usr/bin/promtool`, that program checks it too.
+/// Asserts that a metrics exposition follows the conventions. If the environment variable
+/// `PROMTOOL` holds the path of `promtool`, also checks the exposition with that program.
 #[track_caller]
 fn assert_clean(text: &str) {
     let faults = faults(text);

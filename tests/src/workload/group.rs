@@ -112,8 +112,8 @@ impl Work<'_> {
         }
     }
 
-    /// Polls one partition and returns the last offset received, if any. The outer `None` means
-    /// that the poll failed.
+    /// Polls one partition. Returns `None` if the poll failed, `Some(None)` if it returned no
+    /// records, and otherwise the offset of the last record.
     async fn poll(&mut self, partition: u32) -> Option<Option<u64>> {
         let Member {
             group, name, topic, ..

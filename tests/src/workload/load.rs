@@ -23,8 +23,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts publishers (`acks=all`, each value sent once) and readers that use any broker. Also
-    /// starts recording which brokers claim to be the controller.
+    /// Starts publishers and readers, which may use any broker. The publishers use `acks=all` and
+    /// never resend a value. Also starts recording which brokers claim to be the controller.
     pub fn start(
         cluster: &Arc<impl Brokers + 'static>,
         topic: &Topic,
@@ -92,8 +92,8 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// Marks values as possibly stored. Use it for values that the test published and checked
-    /// itself.
+    /// Adds `values` to the history as possibly stored, so that the final check accepts them in the
+    /// log. Use this for values that the test published and checked outside the background load.
     pub fn adopt(&mut self, values: &[&str]) {
         self.history.adopt(&self.place, values);
     }
@@ -103,7 +103,9 @@ impl Loaded {
         Duration::from_millis(pauses::longest_of_all(&self.history))
     }
 
-    /// Prints counts and the longest pause under the name of the fault.
+    /// Prints the numbers of publishes, the longest time between two acknowledgements, and the
+    /// controllers that were observed. The line starts with `fault`, the name of the fault under
+    /// test.
     pub fn report(&self, fault: &str) {
         let unknown = self
             .history

@@ -1,5 +1,6 @@
-//! Readers that repeatedly read whole logs from one broker's own replica, page by page. SQLite
-//! can't reset its write-ahead log while one of them reads an older snapshot.
+//! Readers that repeatedly read whole logs, page by page, from the replicas on one broker. They put
+//! pressure on that broker's storage, because SQLite cannot reset its write-ahead log while a read
+//! is using an older snapshot.
 
 use super::reader::own_replica;
 use super::{PACE, Stage, Stop};
@@ -10,7 +11,8 @@ use std::time::Duration;
 /// How long a reader waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Repeatedly reads all `places` on one broker from the beginning, until it is stopped.
+/// Repeatedly reads all partitions in `places` from the beginning on one broker, until `stop` is
+/// signaled.
 pub async fn read_again_and_again(
     stage: Stage,
     places: Vec<Place>,

@@ -1,5 +1,5 @@
-//! Readers without a group. They read each partition sequentially, from one broker's own replica or
-//! from any replica.
+//! Readers that do not belong to a consumer group. Each reader reads partitions sequentially,
+//! either from the replicas on one specific broker or from any replica.
 
 use super::{Route, Stage, Stop};
 use crate::cluster::topic::Stored;
@@ -11,12 +11,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a reader waits for a response. It is longer than a broker waits for records.
+/// How long a reader waits for a response. It is longer than `WAIT_MS`, the time for which the
+/// broker waits for new records.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a broker waits for a record.
+/// How long a broker waits for a new record before it responds to a read, in milliseconds.
 const WAIT_MS: u64 = 200;
-/// The interval between two reads of the same replica. It lets several records accumulate for each
-/// read.
+/// The interval between two reads of the same replica. The pause lets several records accumulate
+/// for each read.
 const BETWEEN: Duration = Duration::from_millis(40);
 
 /// The replica that a reader reads from.
@@ -28,13 +29,14 @@ pub enum From {
     Any,
 }
 
-/// Returns a header that marks a request as already forwarded. Brokers never forward twice, so the
-/// broker serves the request from its own replica or not at all.
+/// Returns a header that makes a broker read from its own replica. The header marks the request as
+/// already forwarded, and brokers never forward a request twice. A broker that cannot serve the
+/// request itself returns an error.
 pub fn own_replica() -> Content {
     Content::default().with("x-pubsub-forwarded", "0")
 }
 
-/// Reads all `places` until it is stopped.
+/// Reads all partitions in `places` until `stop` is signaled.
 pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop: Stop) -> History {
     let name = match from {
         From::Own(broker) => format!("reader of broker {broker}"),

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 /// How long a worker waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(6);
-/// How long a broker waits for a record.
+/// How long a broker waits for a record before it responds to a worker's `/take` request, in
+/// milliseconds.
 const WAIT_MS: u64 = 200;
-/// The maximum number of records per take.
+/// The maximum number of records that a worker asks for in one `/take` request.
 const RECORDS_MAX: u32 = 50;
 /// Group settings with a short acknowledgement timeout and few attempts, so that abandoned and
 /// failed records do not slow down a run.
@@ -83,7 +84,8 @@ pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
                 said: None,
             })
             .collect();
-        // Occasionally skip the report, as if the worker had died.
+        // Report the results of the records to the broker. Occasionally skip the report, to
+        // simulate a worker that dies while it holds records.
         if !rng.chance(25) {
             let what: Vec<Saying> = handled.iter().map(|_| choose(&mut rng)).collect();
             say(
@@ -149,7 +151,8 @@ async fn say(
     };
     let expired = sent.as_ref().ok().map(refused).unwrap_or_default();
     for ((one, record), what) in handled.iter_mut().zip(records).zip(what) {
-        // In a request with several receipts, those that are not listed as refused were accepted.
+        // The broker may reject only some of the receipts in a request. If the response lists
+        // rejected receipts, all receipts that it does not list were accepted.
         let outcome = match &outcome {
             Outcome::Refused(_) if !expired.is_empty() && !expired.contains(&record["receipt"]) => {
                 Outcome::Acked(())

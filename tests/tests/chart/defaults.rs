@@ -1,4 +1,5 @@
-//! Values that are null, or missing because they come from an older chart.
+//! Tests of chart values that are null, or that are missing because an upgrade reuses the values of
+//! an older chart.
 
 use crate::helm::{refused, render, render_reusing, root};
 use crate::objects::{self, pods};
@@ -10,7 +11,8 @@ fn values() -> String {
     fs::read_to_string(root().join("charts/pubsub/values.yaml")).unwrap()
 }
 
-/// Collects the paths of all maps and lists, except those in which null means "none".
+/// Collects the paths of all maps and lists in the chart's values. Skips the settings for which
+/// null means "none" instead of "use the default".
 fn collections(values: &Value, at: &str, into: &mut Vec<String>) {
     for (name, value) in values.as_object().into_iter().flatten() {
         if (value.is_object() || value.is_array())
@@ -31,8 +33,8 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
     for path in paths {
         let null = ["--set-json", &format!("{path}=null")];
         if path == "auth" {
-            // By default the chart looks up its Secret in a live cluster. There is none here, so
-            // rendering fails.
+            // With `auth` set to null, the default applies, and the chart looks up its Secret in a
+            // live cluster. This test has no cluster, so rendering must fail.
             assert!(refused(&null).contains("auth.existingSecret is empty"));
         } else {
             assert!(render(&null) == expected, "{path}");
@@ -43,8 +45,9 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
 #[test]
 fn null_removes_user_ids_and_resources() {
     let null = ["--set-json", "podSecurity=null,broker.resources=null"];
-    // A later upgrade with --reuse-values has no default for these keys, so the null reaches the
-    // schema.
+    // Also simulate a later `helm upgrade --reuse-values`, by removing these keys from the
+    // defaults. Without a default to delete, Helm passes the null on to schema validation, which
+    // must accept it.
     let mut reused: Value = serde_yaml::from_str(&values()).unwrap();
     reused.as_object_mut().unwrap().remove("podSecurity");
     reused["broker"]

@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 /// The namespace that these tests install the chart in.
 pub(crate) const NAMESPACE: &str = "pubsub";
-/// The Kubernetes version to render for. It is set explicitly because a `helm` binary that was
-/// built from the Go module defaults to a very old version.
+/// The Kubernetes version to render the chart for. It is set explicitly because a `helm` binary
+/// that was built from source as a Go module assumes a very old Kubernetes version by default.
 pub(crate) const KUBERNETES: &str = "1.34.0";
 
 /// Returns the project's directory.
@@ -114,8 +114,9 @@ pub(crate) fn refused(args: &[&str]) -> String {
     }
 }
 
-/// Returns the post-install notes. Helm shows them only on installation, so they are rendered from
-/// a copy of the chart that embeds them in an object.
+/// Returns the chart's post-install notes. Helm prints the notes only during a real installation.
+/// This function therefore renders a copy of the chart in which the notes are embedded in an
+/// object.
 pub(crate) fn notes(args: &[&str]) -> String {
     let copy = copy();
     let chart = copy.path().join("pubsub");

@@ -67,8 +67,8 @@ impl TestNamespace {
             .unwrap();
     }
 
-    /// Applies the Secrets of a release that has a generated certificate for `names`. Returns the
-    /// data of the Secret that brokers mount.
+    /// Renders a release whose generated TLS certificate covers the host names in `names`, and
+    /// applies the release's Secrets. Returns the data of the Secret that the brokers mount.
     async fn certificate(&self, names: &str) -> Value {
         let objects = self
             .upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}"))
@@ -88,8 +88,8 @@ impl TestNamespace {
     }
 }
 
-/// Returns whether a client that trusts the CA in the Secret `trusted` accepts the certificate in
-/// the Secret `served` for `host`.
+/// Returns whether a TLS client accepts the certificate in the Secret `served` for the name `host`.
+/// The client trusts only the CA in the Secret `trusted`.
 fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     for (data, name) in [(trusted, "ca.crt"), (served, "tls.crt")] {
@@ -127,8 +127,8 @@ async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
         "brokers do not get the CA's key"
     );
     let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
-    // The first two names are substrings of a name in the existing certificate, and must not be
-    // mistaken for it.
+    // The first two names are substrings of `ab.example.com`, which the existing certificate
+    // covers. The chart must not conclude that the certificate already covers these names.
     for name in ["b.example.com", "b.example", &long] {
         assert!(!accepts(&first, &first, name));
         let renewed = place.certificate(name).await;
@@ -176,7 +176,8 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
     kubectl(&["delete", "secret", "pubsub-tls"]).await;
     let second = place.certificate("new.example").await;
     assert!(accepts(&second, &second, "new.example"));
-    // Simulate the state after a rollback, where the stored CA is not the one that clients trust.
+    // Simulate the state after a Helm rollback by restoring the first certificate. The CA in the CA
+    // Secret then differs from the CA that clients trust.
     kubectl(&[
         "patch",
         "secret",
@@ -214,7 +215,8 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
         .kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat())
         .await
         .unwrap();
-    // `helm template` always renders revision 1.
+    // While a broker is not ready, each of these values must be rejected. The error suggests
+    // setting the value to the release's revision number, which is always 1 under `helm template`.
     for expired in ["true", "false", "2"] {
         let said = upgrade(expired).err().unwrap_or_default();
         assert!(
@@ -235,7 +237,8 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
 #[ignore = "needs an API server: make operator"]
 async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
     let place = TestNamespace::new("leaves").await;
-    // Returns the namespaces that the pre-upgrade Job covers, and those that it excludes.
+    // Renders an upgrade, and describes the namespaces from which the pre-upgrade Job removes the
+    // operator's finalizers, including any exceptions.
     let released = |settings: &str| {
         let objects = place.upgrade("pubsub", settings).unwrap();
         let job = objects

@@ -1,4 +1,5 @@
-//! Which clients can reach which port, and through which objects.
+//! Tests of the chart's network objects: which clients can reach which port, and through which
+//! Kubernetes objects.
 
 use crate::helm::{notes, refused, render};
 use crate::objects::{self, Object};

@@ -10,7 +10,7 @@ pub(crate) struct Object {
     pub(crate) value: Value,
 }
 
-/// Returns the objects of a rendering.
+/// Parses the YAML output of `helm template` into objects.
 pub(crate) fn parse(text: &str) -> Vec<Object> {
     let values = serde_yaml::Deserializer::from_str(text)
         .map(|document| Value::deserialize(document).unwrap());
@@ -86,7 +86,8 @@ pub(crate) fn pods(objects: &[Object]) -> impl Iterator<Item = (&Object, &Value)
         .filter_map(|object| Some((object, object.pod()?)))
 }
 
-/// Normalizes numbers so that 9 equals 9.0, because YAML serializers differ in how they write them.
+/// Converts all numbers to floating point, so that 9 and 9.0 compare as equal. YAML serializers
+/// differ in which of the two forms they write.
 pub(crate) fn with_plain_numbers(value: &Value) -> Value {
     match value {
         Value::Number(number) => number.as_f64().map_or(Value::Null, Value::from),
@@ -199,8 +200,8 @@ fn matches(selector: &Value, labels: &Map<String, Value>) -> bool {
             .all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// Returns an object's selectors for pods of this release, each with a description of where it
-/// appears.
+/// Returns the label selectors in `object` that should match pods of this release. Each selector
+/// comes with a description of where in the object it appears.
 fn selectors(object: &Object) -> Vec<(String, Value)> {
     let at = |pointer: &str| object.value.pointer(pointer).cloned();
     let mut found: Vec<(String, Value)> = Vec::new();
@@ -216,8 +217,8 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
                 at("/spec/podSelector/matchLabels"),
             );
             for (number, rule) in list(&object.value["spec"], "ingress").enumerate() {
-                // Peers with a namespace selector are configured by the user who installs the
-                // release.
+                // Skip sources that have a namespace selector. The user who installs the release
+                // configures those sources, so they need not match this release's pods.
                 let own = list(rule, "from").filter(|peer| peer.get("namespaceSelector").is_none());
                 own.for_each(|peer| {
                     add(
@@ -241,8 +242,9 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
     found
 }
 
-/// Returns a description of each faulty selector: one that matches no pod, one that matches pods of
-/// several components, or a workload's selector that does not match its own pods.
+/// Returns a description of each faulty label selector. A selector is faulty if it matches no pod,
+/// or if it matches pods of several components. A workload's selector is also faulty if it does not
+/// match the workload's own pods.
 pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     let mut misses = Vec::new();
     let labelled: Vec<_> = objects
@@ -404,7 +406,8 @@ fn dangling_in_pod(
         for secret in
             list(container, "env").filter_map(|env| env.pointer("/valueFrom/secretKeyRef/name"))
         {
-            // Secrets named in the values are created outside the chart.
+            // The test values name the Secrets `cluster` and `keys`. The user creates those outside
+            // the chart, so the chart need not render them.
             let given = ["cluster", "keys"].iter().any(|name| secret == name);
             if !given && !exists("Secret", secret) {
                 misses.push(format!("{object}: secret {secret}"));

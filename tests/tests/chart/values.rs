@@ -31,8 +31,8 @@ fn listed(all: &Value, schema: &Value, at: &str, into: &mut BTreeSet<String>) {
     }
 }
 
-/// Collects the settings that have a default, descending only into objects whose properties the
-/// schema lists.
+/// Collects the paths of the settings that have a default in `values`. Descends into a nested
+/// object only if the schema lists that object's properties.
 fn with_default(
     all: &Value,
     schema: &Value,
@@ -55,7 +55,8 @@ fn with_default(
     }
 }
 
-/// Returns settings that only one of the two files has.
+/// Returns a message for each setting that appears in only one of `values.yaml` and
+/// `values.schema.json`.
 pub(crate) fn differences() -> Vec<String> {
     let schema = schema();
     let text = fs::read_to_string(root().join("charts/pubsub/values.yaml")).unwrap();
@@ -64,11 +65,13 @@ pub(crate) fn differences() -> Vec<String> {
     let mut given = BTreeSet::new();
     listed(&schema, &schema, "", &mut known);
     with_default(&schema, &schema, &values, "", &mut given);
-    // `global` belongs to Helm, and a parent chart uses `enabled` to switch this chart on or off.
+    // These two settings need no default in `values.yaml`. Helm itself defines `global`, and a
+    // parent chart sets `enabled` to switch this chart on or off.
     known.remove("global");
     known.remove("enabled");
-    // Every known setting must have a default. Fields inside lists have none, but `listed` does not
-    // collect them.
+    // Every setting in the schema must have a default in `values.yaml`. The fields of list elements
+    // cannot have defaults, but they are not in `known`, because `listed` does not descend into
+    // lists.
     let in_lists = |path: &&String| !given.contains(*path);
     let missing = known
         .iter()

@@ -95,7 +95,7 @@ impl Caller {
         self.send_content(via, operation, self.content(body)).await
     }
 
-    /// Returns the body of a request that must succeed.
+    /// Sends a request and returns the response body. Fails unless the response status is 2xx.
     pub(crate) async fn call(&self, via: u32, operation: &str, body: &Value) -> Result<Value> {
         let response = self.send(via, operation, body).await?;
         ensure!((200..300).contains(&response.status), "{response}");
@@ -137,7 +137,7 @@ impl Caller {
             .count())
     }
 
-    /// Waits until `check` accepts what every broker returns for `path`.
+    /// Waits until every broker's response to a `GET` of `path` satisfies `check`.
     pub(crate) async fn everywhere(
         &self,
         path: &str,

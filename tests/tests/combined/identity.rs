@@ -55,13 +55,15 @@ impl Caller {
         self.with_token(Some(token))
     }
 
-    /// Makes a single attempt, so that a 503 is not hidden by a retry.
+    /// Sends `GET /session` exactly once. The request is not retried, so that the test sees a 503
+    /// response.
     async fn session(&self, via: u32) -> Result<Answer> {
         self.send_once(via, "GET /session", self.content(NO_BODY))
             .await
     }
 
-    /// Logs in, and returns a caller that sends the ticket from the session cookie.
+    /// Logs in, and returns a caller that authenticates with the value of the resulting session
+    /// cookie.
     async fn log_in(&self, via: u32) -> Result<Self> {
         let cookie = self
             .send(via, "POST /session", NO_BODY)
@@ -214,7 +216,8 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
 
     ROTATING.state().keys = vec![new_key.public()];
     assert_eq!(new.send(1, "GET /session", NO_BODY).await?.status, 200);
-    // The other brokers first encounter the new key in a cookie.
+    // Log in at broker 1. Brokers 2 and 3 have not seen the new signing key yet, and must accept a
+    // session cookie that depends on that key.
     let new_session = new.log_in(1).await?;
     for via in [2, 3] {
         assert_eq!(
@@ -417,8 +420,9 @@ async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supp
             "{response}"
         );
     }
-    // The broker must close the connection instead of failing the login, because Kafka clients
-    // retry only after a closed connection.
+    // The broker cannot fetch the issuer's keys. It must close the connection instead of returning
+    // an authentication error, because Kafka clients retry a login only if the connection was
+    // closed.
     assert!(
         oauthbearer(&mut alice.open_kafka().await?, &tokens[0])
             .await

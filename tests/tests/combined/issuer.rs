@@ -53,7 +53,8 @@ impl Key {
     }
 }
 
-/// What the issuer serves, and how often it has served its keys.
+/// The documents that the test OIDC issuer serves, and the number of times that its keys were
+/// fetched.
 pub(crate) struct State {
     pub(crate) discovery: Value,
     pub(crate) keys: Vec<Value>,
@@ -65,7 +66,7 @@ pub(crate) struct State {
 /// A test issuer, which serves until the process exits.
 pub(crate) struct Issuer {
     url: String,
-    /// The key that it starts with.
+    /// The issuer's initial signing key.
     pub(crate) key: Key,
     ca: Option<String>,
     state: Arc<Mutex<State>>,
@@ -113,7 +114,8 @@ impl Issuer {
         let served = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A broker may be killed during its request, or refuse the certificate.
+                // Ignore connection errors. A broker may be killed during its request, or may
+                // reject the issuer's certificate.
                 let _ = match tls.clone() {
                     Some(tls) => respond(
                         StreamOwned::new(ServerConnection::new(tls).unwrap(), stream),
@@ -135,7 +137,7 @@ impl Issuer {
         self.state.lock().unwrap()
     }
 
-    /// Returns its entry in `PUBSUB_OIDC_ISSUERS`.
+    /// Returns the entry that configures this issuer in the brokers' `PUBSUB_OIDC_ISSUERS` setting.
     pub(crate) fn entry(&self, name: &str) -> Value {
         json!({"name": name, "issuer": self.url, "audiences": [AUDIENCE], "ca": self.ca})
     }

@@ -33,15 +33,16 @@ pub(crate) struct Request {
     pub(crate) broker: i32,
     pub(crate) wait_ms: i32,
     pub(crate) batch: Bytes,
-    /// The id and epoch of a transactional producer, whose transactional id is the group's name.
+    /// The producer id and epoch, if the request is transactional. The `group` field also serves as
+    /// the transactional id.
     pub(crate) producer: Option<(i64, i16)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) code: i16,
-    /// The offset of Produce, ListOffsets, OffsetFetch and DeleteRecords, or the generation of
-    /// JoinGroup.
+    /// The offset in a response to Produce, ListOffsets, OffsetFetch or DeleteRecords, or the
+    /// generation in a response to JoinGroup.
     pub(crate) number: i64,
     pub(crate) body: Bytes,
 }
@@ -219,7 +220,7 @@ impl Request {
     }
 }
 
-/// Begins a list of one element.
+/// Writes the length of a list with one element. The caller then writes the element.
 fn one(to: &mut Writer) -> &mut Writer {
     to.list(&[()], |_, ()| {})
 }
@@ -316,7 +317,8 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         | Api::DescribeCluster
         | Api::DescribeAcls
         | Api::ConsumerGroupHeartbeat => _ = from.i32()?,
-        // The other responses begin with the error code.
+        // The responses of all remaining APIs begin with the error code, so there is nothing to
+        // skip.
         _ => {}
     }
     Ok((from.i16()?, -1))

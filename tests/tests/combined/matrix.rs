@@ -1,9 +1,10 @@
-//! The authorization matrix: operation × protocol × broker role × grant.
+//! The authorization matrix, which tests every combination of operation, protocol, broker role and
+//! grant.
 //!
-//! `rows.rs` states the permissions that each operation needs. Every principal that lacks them must
-//! be rejected without any side effect, and a principal with exactly those permissions must be
-//! served. `revocation.rs` covers requests that wait, and `indirect.rs` covers actions that brokers
-//! take on a principal's behalf.
+//! `rows.rs` lists the permissions that each operation needs. A principal that lacks those
+//! permissions must be rejected without any side effect. A principal with exactly those permissions
+//! must be served. `revocation.rs` tests requests that lose their permission while they wait.
+//! `indirect.rs` tests actions that brokers perform on a principal's behalf.
 
 mod indirect;
 mod principals;
@@ -26,11 +27,13 @@ use std::fmt;
 use world::{Fixture, Role, SECRET_VALUE, World};
 
 const ROWS_AT_ONCE: usize = 4;
-/// The role of the broker at which the principals are tested as OIDC users. This broker forwards
-/// every request. At the other brokers, the principals are service accounts.
+/// Selects the broker at which the principals authenticate as OIDC users. It is the broker that is
+/// neither the controller nor the partition leader, so it forwards every request. At the other
+/// brokers, the principals authenticate as service accounts.
 const USERS_AT: Role = Role::Neither;
-/// `UNKNOWN_MEMBER_ID` and `REBALANCE_IN_PROGRESS`. Both make the member rejoin its group, and the
-/// join checks the member's grant for the topic.
+/// The Kafka error codes `UNKNOWN_MEMBER_ID` and `REBALANCE_IN_PROGRESS`. Both can count as a
+/// denial of access, because they make the member rejoin its group, and the broker checks the
+/// member's grant for the topic when it rejoins.
 const REJOIN: [i16; 2] = [25, 27];
 
 /// The result of a request.
@@ -133,8 +136,8 @@ async fn check_rows(rows: &[Row]) {
     assert_all(checks.buffer_unordered(ROWS_AT_ONCE).collect().await);
 }
 
-/// Asserts that every cell of the matrix passed. All failures are reported together, because their
-/// pattern usually points to the cause.
+/// Asserts that every authorization check in `results` passed. All failures are reported together,
+/// because the pattern of failures usually points to the cause.
 #[track_caller]
 fn assert_all(results: Vec<Result<()>>) {
     let failures: Vec<_> = results
@@ -152,9 +155,10 @@ fn assert_all(results: Vec<Result<()>>) {
 
 struct Matrix {
     world: World,
-    /// The callers, by principal and by whether it is an OIDC user.
+    /// The clients that send the requests. The key is the principal, and whether the client
+    /// authenticates as an OIDC user instead of a service account.
     callers: BTreeMap<(Principal, bool), Caller>,
-    /// The fixture for read-only rows.
+    /// The topic and group that are shared by all operations that change nothing.
     shared: Fixture,
 }
 
@@ -265,7 +269,9 @@ fn is_service(row: &Row, fixture: &Fixture, role: Role, outcome: &Outcome) -> bo
             code: NOT_LEADER, ..
         } => role != Role::Leader,
         Outcome::Kafka { code, body } => {
-            // A broker reports the sizes of its own replicas only.
+            // A broker reports log sizes only for its own replicas, and only the leader has a
+            // replica of the test topic. The DescribeLogDirs response of any other broker therefore
+            // omits the topic.
             let has_none = matches!(row.operation, Operation::Kafka(Api::DescribeLogDirs))
                 && role != Role::Leader;
             i32::from(*code) == row.result.unwrap_or(0) && (is_shown(body) || has_none)
@@ -314,8 +320,8 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
     Ok(Outcome::Http { status, body })
 }
 
-/// Merges the lists of all brokers as clients do, because a broker lists only the groups or
-/// transactions that it coordinates.
+/// Sends ListGroups or ListTransactions to every broker and merges the results, as Kafka clients
+/// do. Each broker lists only the groups or transactions that it coordinates.
 async fn list(caller: &Caller, api: Api, fixture: &Fixture) -> Result<Outcome> {
     let mut merged = String::new();
     for via in caller.cluster.ids() {

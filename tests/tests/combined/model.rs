@@ -26,10 +26,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The seeds of `make test`. Add any seed that has found a bug.
+/// The seeds whose operation sequences `make test` runs. Add any seed that has found a bug.
 const SEEDS: [u64; 5] = [5, 11, 14, 21, 22];
-/// Feature combinations in which bugs were found or are likely. The seeds must keep reaching them
-/// when operations or weights change.
+/// Feature combinations in which bugs were found or are likely. The sequences generated from
+/// `SEEDS` must cover all of these combinations, including after a change to the operations or
+/// their weights.
 const COMBINATIONS: [&str; 28] = [
     "a Kafka record is dead-lettered",
     "a Kafka record is restored",
@@ -95,8 +96,8 @@ async fn fresh_seeds() {
     let end = Instant::now()
         + Duration::from_millis(milliseconds(&duration).expect("DURATION such as 20m"));
     while Instant::now() < end {
-        // Sequences do not delete their topics, so start a new cluster regularly to keep later
-        // sequences fast.
+        // A sequence of operations does not delete its topics, and accumulated topics slow the
+        // cluster down. Start a new cluster after every 25 sequences.
         let caller = start().await;
         for _ in (0..25).take_while(|_| Instant::now() < end) {
             check(&caller, rand::random::<u32>().into()).await;
@@ -105,7 +106,8 @@ async fn fresh_seeds() {
 }
 
 async fn start() -> Caller {
-    // The model's records are tiny, so segments must be even smaller than usual to roll.
+    // The records in this test are tiny. Use even smaller segments than other tests do, so that the
+    // logs still roll over to new segments.
     let environment = vec![(SMALL_SEGMENTS.0.to_owned(), "32768".to_owned())];
     Caller::new(Arc::new(
         Cluster::ready(Settings {
@@ -117,8 +119,9 @@ async fn start() -> Caller {
     ))
 }
 
-/// Runs the sequence of a seed, and returns the feature combinations that it reached. Returns
-/// `None` if the run ended with [`Undecided`].
+/// Runs the operation sequence that `seed` generates, and returns the feature combinations that the
+/// run covered. Returns `None` if the run was abandoned because a request had an unknown outcome
+/// ([`Undecided`]).
 async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
     let mut operations = sequence(seed);
     let began = Instant::now();

@@ -1,5 +1,6 @@
-//! Tenants on real clusters: their definition and commands, the partition quota, and the ids used
-//! by tenants that share a topic.
+//! Tests of tenants on real clusters. They cover defining tenants, the related CLI commands, the
+//! partition quota, and the separation of producer and consumer ids between tenants that share a
+//! topic.
 
 mod partitions;
 mod sharing;
@@ -46,14 +47,15 @@ fn administrator(cluster: &Arc<Cluster>) -> Caller {
     Caller::new(Arc::clone(cluster)).with_token(ticket_of(Subject::Administrator))
 }
 
-/// Returns a service account of a namespace.
+/// Returns a client that authenticates as a service account in `namespace`.
 fn account(admin: &Caller, namespace: &str) -> Caller {
     admin.with_token(ticket_of(Subject::ServiceAccount(format!(
         "{namespace}/app"
     ))))
 }
 
-/// Makes a namespace a tenant, and returns a member once every broker knows it.
+/// Creates a tenant whose members are the service accounts in the namespace `name`, and waits until
+/// every broker knows the tenant. Returns a client that authenticates as a member.
 async fn tenant(admin: &Caller, name: &str, quotas: Value) -> Result<Caller> {
     let body = json!({"members": {"service_accounts": [format!("{name}/*")]}, "quotas": quotas});
     let path = format!("/admin/tenants/{name}");

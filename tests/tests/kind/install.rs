@@ -11,10 +11,11 @@ use pubsub_tests::kind::{Call, checkout, job, kubectl};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// The arguments for a second release. The first one owns the CRDs.
+/// The Helm arguments for installing a second release. They disable the CRDs, because the shared
+/// release already owns those.
 const WITHOUT_CRD: &[&str] = &["--set", "crds.install=false"];
-/// The maximum time from `helm install` with default values to a working cluster, once the nodes
-/// have the image.
+/// The maximum time from `helm install` with default values to a working cluster. It assumes that
+/// the nodes already have the container image.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +53,8 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
     let held = release().await;
     let (name, _) = topic(&held.release, "named").await;
     let namespace = &held.release.namespace;
-    // The license is a multi-line text file that the image contains.
+    // Publish the lines of the license file, because it is a multi-line text file that exists both
+    // in the container image and in this checkout.
     let text = std::fs::read_to_string(checkout("LICENSE")).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     let publish = [
@@ -114,7 +116,8 @@ async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
             .any(|line| line.contains("helm -n pubsub test pubsub")),
         "{lines:?}"
     );
-    // Delete the topic, because another test creates it again.
+    // Delete the topic that the README's commands created, because another test creates a topic
+    // with the same name.
     lines.push(
         r#"kubectl -n pubsub patch topic/orders --type merge -p '{"spec":{"deletionPolicy":"Delete"}}'"#,
     );
@@ -151,7 +154,8 @@ async fn the_documented_commands_that_restart_nothing_work_on_a_default_install(
     .await;
 }
 
-/// Runs one of the lists of documented commands in `tests/kind/pages.py`.
+/// Runs shell commands from the documentation, with the script `tests/kind/pages.py`. `list`
+/// selects one of that script's lists of commands.
 pub(super) async fn run_pages(list: &str, namespace: &str, timeout: Duration) {
     let program = format!("PUBSUB_PROGRAM={}", binary("pubsub").display());
     let script = checkout("tests/kind/pages.py");

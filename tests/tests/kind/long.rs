@@ -44,13 +44,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// The maximum time without any acknowledgement while brokers shut down gracefully and hand over
 /// their leadership first.
 const ORDERLY_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How long `Ready` may stay true after the last broker responded: a minute, plus a margin for a
-/// busy machine.
+/// How long a Topic's `Ready` condition may stay true after all brokers have stopped responding.
+/// This is one minute, plus a margin for a busy machine.
 const STALE_MAX: Duration = Duration::from_secs(80);
 /// How long a test watches a broker whose pod is being deleted, to check that it keeps running.
 const SPARED: Duration = Duration::from_secs(20);
-/// The maximum time for all brokers to stop at once. They need six seconds to shut down, after a
-/// pre-stop delay of three.
+/// The maximum time for all brokers to stop when they are stopped at once. A broker needs three
+/// seconds for its pre-stop delay, and then six seconds to shut down.
 const ALL_STOP_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,8 +306,9 @@ async fn without_brokers_ready_is_unknown_after_a_minute_and_comes_back_with_the
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn the_documented_commands_work_from_installation_to_removal() {
-    // Get the shared release because it installs the CRDs. The commands run in the namespace
-    // `pubsub`, which is hard-coded in the manifests.
+    // This test needs the shared release only because that release installs the CRDs. The
+    // documented commands run in a different namespace, `pubsub`, which is hard-coded in the
+    // manifests.
     let _held = release().await;
     run_pages("long", "pubsub", Duration::from_secs(1800)).await;
 }
@@ -335,7 +336,8 @@ async fn the_clusters_secret_and_the_certificate_change_under_load_without_a_fai
     let held = release().await;
     let release = &held.release;
     let (name, topic) = topic(release, "renewed").await;
-    // Use a token, because tickets would become invalid when the secret changes.
+    // Authenticate with a static token. The usual test credentials (tickets) are signed with the
+    // cluster secret, and would become invalid when this test changes the secret.
     let token = "pst_for_this_test_alone";
     let digest = Sha256::digest(token)
         .iter()
@@ -382,7 +384,8 @@ async fn the_clusters_secret_and_the_certificate_change_under_load_without_a_fai
     };
     for id in release.ids() {
         let url = release.url(id).replace("http://", "https://");
-        // Kubernetes updates mounted secrets only after a minute or two.
+        // Allow a long timeout, because Kubernetes takes a minute or two to update a Secret that is
+        // mounted in a pod.
         eventually(
             "the renewed certificate is shown",
             Duration::from_secs(180),

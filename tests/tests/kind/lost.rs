@@ -14,14 +14,16 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Longest time without any acknowledgement.
+/// The maximum time for which publishers may get no acknowledgement during a failure.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// Longest time for which `Ready` may lag behind the brokers.
+/// The maximum time for which a Topic's `Ready` condition may stay true after the brokers report
+/// the topic as unavailable.
 const LAG_MAX: Duration = Duration::from_secs(15);
 /// The maximum number of topics created to find one whose leader is on a suitable node.
 const TOPICS_TRIED: usize = 8;
 
-/// Publishes continuously while `lose` makes a broker fail, and after the broker returns.
+/// Publishes continuously while a broker fails and returns. `victim` selects the broker, and `lose`
+/// causes its failure.
 async fn broker_lost_under_load(
     release: &Arc<Release>,
     fault: &str,
@@ -152,8 +154,8 @@ async fn service_accounts_are_accepted_again_after_all_volumes_are_lost() {
         .await;
 }
 
-/// Creates a topic whose leader is on a different node than the operator, so that the operator
-/// survives that node's failure and can report it.
+/// Creates a topic whose leader runs on a different Kubernetes node than the operator. When the
+/// test stops the leader's node, the operator keeps running and can report the failure.
 async fn topic_led_elsewhere(release: &Arc<Release>) -> (String, Topic, u32, String) {
     let operators = release
         .namespace
@@ -175,8 +177,8 @@ async fn topic_led_elsewhere(release: &Arc<Release>) -> (String, Topic, u32, Str
     panic!("{TOPICS_TRIED} topics are all led from the operator's node")
 }
 
-/// Creates a topic of three partitions on three brokers. Each partition has `copies` replicas, and
-/// needs all of them in sync.
+/// Creates a topic with three partitions in the cluster of three brokers. Each partition has
+/// `copies` replicas, and accepts records only while all of these replicas are in sync.
 async fn spread(release: &Arc<Release>, copies: u32) -> String {
     let name = unique("copies");
     let spec = json!({"partitions": 3, "replicationFactor": copies, "minInSyncReplicas": copies});

@@ -1,4 +1,5 @@
-//! Kubernetes' signing keys and service accounts, as brokers learn them from the operator.
+//! Tests of how the operator passes Kubernetes' token signing keys to the brokers, so that they can
+//! authenticate service accounts.
 
 use super::installed::{Installed, Tool};
 use anyhow::ensure;
@@ -83,7 +84,8 @@ async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones
         json!([current.issuers, current.audiences]),
         json!([["https://localhost"], ["https://localhost"]])
     );
-    // Simulate a key rotation: the brokers have keys that Kubernetes no longer publishes.
+    // Simulate a key rotation by giving the brokers a key that Kubernetes does not publish. The
+    // operator must replace that key with the current keys.
     admin
         .set_account_keys(&json!({"keys": [{"kty": "EC", "kid": "former"}]}))
         .await

@@ -86,8 +86,9 @@ async fn a_service_account_may_do_what_a_grant_says_for_as_long_as_there_is_one(
             .await
             .unwrap()
     };
-    // Retry until the brokers have the signing keys. The operator sends them separately from the
-    // topics, so they may arrive later.
+    // Retry while the broker responds with 503 because it cannot verify tokens yet. The operator
+    // sends Kubernetes' signing keys separately from the topics, so the keys may arrive after the
+    // topic exists.
     let first = eventually("the broker can check tokens", TOPIC_DEADLINE, async || {
         let answer = publish("orders", &token).await;
         ensure!(answer.status != 503, "{answer}");

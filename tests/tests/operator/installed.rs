@@ -10,8 +10,8 @@ use pubsub_tests::kind::{Call, checkout};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The timeout for a tool's wrapper script. It is long because the script installs the tool when it
-/// is first called.
+/// The timeout for running a tool, such as Helm, through its wrapper script. The timeout is long
+/// because the script installs the tool on its first call.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(900);
 
 /// The tool that installs the chart.
@@ -149,7 +149,8 @@ impl Installed {
         .await
     }
 
-    /// Waits until an entry of the scaling status contains a text, and returns the whole status.
+    /// Waits until the entry `key` in the operator's status ConfigMap contains `text`. Returns all
+    /// entries of that ConfigMap.
     pub(crate) async fn reports(&self, key: &str, text: &str) -> Value {
         eventually(
             &format!("{key} reports {text}"),

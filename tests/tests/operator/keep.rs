@@ -40,7 +40,8 @@ async fn declare(space: &Space, kind: &str, name: &str, spec: Value) {
     }
 }
 
-/// Declares `orders`, and gives it two records, a committed offset and a job in flight.
+/// Creates the Topic `orders` and a Subscription to it. Then publishes two records, commits an
+/// offset, and leaves one job in flight.
 async fn fill(space: &Space, cluster: &Cluster, prefix: &str) {
     declare(space, "Topic", "orders", json!({})).await;
     declare(
@@ -83,7 +84,8 @@ async fn assert_filled(cluster: &Cluster, prefix: &str) {
     );
 }
 
-/// Deletes the Topic CRD first, while a tenant's Topics still have their finalizers.
+/// Deletes all of the operator's CRDs. The Topic CRD is deleted first, while a tenant's Topic
+/// objects still have their finalizers.
 async fn delete_definitions(server: &ApiServer) {
     server
         .kubectl(&["delete", DEFINITION, "--timeout=2m"])

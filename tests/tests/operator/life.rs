@@ -203,8 +203,9 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
         .wait_ended(Duration::from_secs(10))
         .await
         .unwrap();
-    // This operator has the default deletion deadline, which is far away. It must release the Topic
-    // anyway, because the brokers' StatefulSet does not exist.
+    // Start an operator with the default deletion deadline, which is much longer than this test.
+    // The brokers' StatefulSet does not exist, so the operator must remove the deleted Topic's
+    // finalizer without waiting for that deadline.
     let _operator = Operator::of(
         &space,
         "operator-0",
@@ -425,8 +426,9 @@ async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
             .unwrap();
         space.ready("t").await;
     }
-    // Kubernetes deletes a namespace's pods first, and deletes its other objects once the pods are
-    // gone. Nothing deletes the pods in this test, so the namespace stays in the first phase.
+    // Delete the operator's namespace and stop the operator, as Kubernetes does. Kubernetes deletes
+    // a namespace's pods first, and its other objects only after the pods are gone. This test's API
+    // server never gets to the second step, so the Topic objects remain and can be checked.
     let namespaces: Api<Namespace> = Api::all(home.client.clone());
     namespaces
         .delete(&home.name, &DeleteParams::default())

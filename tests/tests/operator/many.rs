@@ -70,8 +70,8 @@ async fn a_thousand_topics_become_ready_and_then_cost_little() {
             if ready == TOPICS {
                 return Ok(());
             }
-            // Poll slowly, because listing all Topics puts load on the server that is being
-            // measured.
+            // Wait a second between polls. Listing all Topics puts load on the Kubernetes API
+            // server, which would distort the measurement.
             tokio::time::sleep(Duration::from_secs(1)).await;
             bail!("{ready} are")
         },

@@ -39,7 +39,8 @@ async fn publish(cluster: &Cluster, topic: &str) {
     .await;
 }
 
-/// Creates a topic with a record and no owner, as brokers do for dead letters.
+/// Creates a topic that no Topic object owns, and publishes one record to it. Brokers create
+/// dead-letter topics in the same way, without an owner.
 async fn unmanaged(cluster: &Cluster, topic: &str) {
     ask(cluster, "POST", "/admin/topics", &json!({"name": topic})).await;
     publish(cluster, topic).await;
@@ -61,8 +62,9 @@ async fn owns(team: &Space, name: &str, spec: &Value) {
     team.ready(name).await;
 }
 
-/// Applies a Topic object that tries to adopt `topic`, which would also let it delete that topic
-/// later. Returns the message with which the operator rejects the object.
+/// Applies a Topic object that attempts to adopt the existing topic `topic`, and checks that the
+/// operator rejects the object with `reason`. Returns the operator's message. The rejection matters
+/// because an object that adopts a topic can later delete that topic.
 async fn rejected(team: &Space, name: &str, topic: &str, reason: &str) -> String {
     team.apply(
         name,
@@ -132,7 +134,9 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
         unmanaged(&cluster, name).await;
     }
     rejected(&one, "t", &topic, "ExistsUnmanaged").await;
-    // Releasing a topic that the namespace never owned must not assign the topic to it.
+    // Create and delete a Topic object with the `Retain` policy, for a topic that this namespace
+    // never owned. The deletion must not mark the topic as belonging to the namespace, so a later
+    // attempt to adopt the topic must still fail.
     one.apply(
         "t",
         &json!({"topicName": topic, "deletionPolicy": "Retain"}),

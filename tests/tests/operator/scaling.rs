@@ -67,8 +67,9 @@ async fn hand_over_and_back(tool: Tool) {
         Ok(())
     })
     .await;
-    // The rollback must fail. Try twice, because Helm 3 aborts the first attempt for reasons of its
-    // own, and only the second attempt reaches the guard against scaling down.
+    // A rollback to four brokers must fail, because only the operator may scale the StatefulSet
+    // down. Attempt it twice. Helm 3 aborts the first attempt for an unrelated reason, so only its
+    // second attempt reaches the check that forbids scaling down.
     for _ in 0..2 {
         let back = match tool {
             Tool::Kubectl | Tool::KubectlPrune => release.upgrade(four).await,

@@ -200,8 +200,9 @@ async fn of_two_subscriptions_the_older_one_counts_until_it_is_deleted() {
         .await
         .unwrap();
     let spec = |attempts: u32| json!({"topic": "orders", "group": group, "maxAttempts": attempts});
-    // `first` must win. It does so even if both objects are created in the same second, because
-    // ties are broken by name.
+    // Two Subscriptions configure the same group, and the older one, `first`, must take effect.
+    // Creation times have a resolution of one second, but `first` also wins a tie, because ties are
+    // broken by name.
     apply(&space, "first", &spec(3)).await.unwrap();
     apply(&space, "second", &spec(4)).await.unwrap();
     until(&space, "first", "Ready", |_| true).await;

@@ -57,8 +57,9 @@ async fn make_tenant(space: &Space, spec: Value) {
     until(space, &format!("tenant/{}", space.name), "InForce").await;
 }
 
-/// Starts brokers and an operator with tenancy enabled, and returns them with two namespaces. If
-/// `watches` is set, the operator also watches the first namespace, even when that is not a tenant.
+/// Starts brokers and an operator with tenancy enabled. Returns the cluster, the operator and two
+/// namespaces. If `watches` is set, the operator watches the first namespace even while that
+/// namespace is not a tenant.
 async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
     let (server, cluster) =
         tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
@@ -91,8 +92,9 @@ async fn records(cluster: &Cluster, topic: &str) -> usize {
 async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
     let (cluster, _operator, a, b) = start(false).await;
     make_tenant(&a, json!({"prefix": "a.", "quotas": {"partitions": 2}})).await;
-    // This Topic is declared first, in a namespace that is not a tenant. It must neither claim the
-    // tenant's topic name nor prevent the tenant from using that name.
+    // Before the tenant creates its topic `a.orders`, declare a Topic with that topic name in a
+    // namespace that is not a tenant. This object must neither get the topic nor prevent the tenant
+    // from creating the topic.
     apply(
         &b,
         "Topic",

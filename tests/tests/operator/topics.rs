@@ -187,7 +187,8 @@ async fn of_two_objects_the_older_one_has_the_topic_and_the_other_gets_it_afterw
         .unwrap();
     space.ready("first").await;
     publish(&cluster, &topic).await;
-    // Creation times are whole seconds, so wait to make the second object strictly newer.
+    // Kubernetes stores creation times in whole seconds. Wait more than a second, so that the
+    // second Topic object is strictly newer than the first.
     pubsub_tests::cluster::await_condition::fault_lasts(std::time::Duration::from_millis(1_100))
         .await;
     space
@@ -460,8 +461,8 @@ async fn topics_that_no_object_owns_are_counted_and_left_alone() {
         let count = metrics
             .lines()
             .find_map(|line| line.strip_prefix("pubsub_operator_topics_unmanaged "));
-        // The count is a lower bound, because other tests also create topics that have no Topic
-        // object.
+        // Check only that at least two topics are counted as unmanaged. Other tests share these
+        // brokers, and also create topics that have no Topic object.
         if count.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count >= 2)) {
             Ok(())
         } else {
@@ -544,8 +545,8 @@ async fn a_paused_topic_is_watched_and_not_changed() {
         .apply("t", &json!({"topicName": topic, "paused": true}))
         .await
         .unwrap();
-    // `Ready` must also be true for this generation of the object, because the topic still matches
-    // the spec when only `paused` changes.
+    // `Ready` must be true for the updated object too. Only `paused` has changed, so the topic
+    // still matches the spec.
     space.ready("t").await;
     space
         .apply(

@@ -42,7 +42,8 @@ fn secret(text: &str) -> PeerSecret {
     PeerSecret::new(text).unwrap()
 }
 
-/// Returns a ticket for `subject`, signed with this cluster's secret.
+/// Returns a ticket for `subject`. A ticket is a bearer token that is signed with the cluster's
+/// secret.
 fn ticket_of(subject: Subject) -> String {
     ticket::issue(&secret(SECRET), subject, Duration::from_secs(600))
 }
@@ -61,7 +62,8 @@ async fn ask(
     operation: &str,
     body: Option<&Value>,
 ) -> Answer {
-    // Vary the broker, so that most requests have to be forwarded.
+    // Derive the broker from the length of the operation. This spreads the requests over all
+    // brokers, so that most requests have to be forwarded.
     ask_at(
         cluster,
         u32::try_from(operation.len() % 3).unwrap() + 1,
@@ -118,8 +120,8 @@ async fn create(cluster: &Cluster, topic: &str) {
     .await;
 }
 
-/// Gives the account `shop/{name}` a grant, and returns its token once every broker knows the
-/// grant.
+/// Creates a grant for the service account `shop/{name}`, and waits until every broker knows the
+/// grant. Returns a token for that account.
 async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     rights["service_accounts"] = json!([format!("shop/{name}")]);
     grant(cluster, name, &rights).await;
@@ -139,8 +141,9 @@ async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     token
 }
 
-/// The permissions that an operation requires, joined with `+`, and `*` if they are required on all
-/// topics. `None` if only administrators may use the operation.
+/// The access that an operation requires, or `None` if only administrators may use the operation.
+/// The first string lists the required permissions, joined with `+`. The second string is `*` if
+/// the permissions are required on all topics, and is empty otherwise.
 type Needed = Option<(&'static str, &'static str)>;
 
 /// Returns every operation with a sample request and its required permission on topic `kept` and
@@ -586,14 +589,16 @@ async fn those_with_other_rights_are_refused(cluster: &Cluster, operations: &[Op
     for (name, operation, body, needed) in operations {
         let refused = ask(cluster, Some(&nobody), operation, body.as_ref()).await;
         assert_eq!(refused.status, 403, "{operation}: {}", refused.text());
-        // Granting all other permissions must not help.
+        // Grant every permission except the required one, on all topics and groups. The request
+        // must still be rejected.
         let others: Vec<_> = ["publish", "read", "manage"]
             .into_iter()
             .filter(|action| needed.is_none_or(|(needs, _)| !needs.starts_with(*action)))
             .collect();
         let elsewhere = json!({"service_accounts": ["shop/all-but"], "topics": ["*"], "groups": ["*"], "allow": others});
         grant(cluster, "all-but", &elsewhere).await;
-        // Any permission on a topic allows describing it.
+        // Skip the two operations that describe a topic, because any permission on the topic allows
+        // them.
         if !["GET /replicas/{topic}", "GET /admin/topics/{name}"].contains(name) {
             let refused = async || {
                 let refused = ask(cluster, Some(&all_but), operation, body.as_ref()).await;
@@ -706,7 +711,7 @@ async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
         (&None, &json!(1))
     );
     those_who_may_are_served(&cluster, &operations).await;
-    // The logs name the principal and its address, but never the credential.
+    // The audit log must name the principal and its address, but must never contain a credential.
     for id in cluster.ids() {
         let log = cluster.whole_log(id);
         assert!(
@@ -929,8 +934,8 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
 async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     const NEW: &str = "another-cluster-secret-for-tests-only";
     let _alone = alone().await;
-    // Start after the first step of the rotation: all brokers accept both secrets, and sign with
-    // the old one.
+    // Start the cluster as if the first step of the secret rotation were complete. All brokers
+    // accept both the old and the new secret, and sign with the old secret.
     let environment = vec![("PUBSUB_CLUSTER_SECRET_OTHER".to_owned(), NEW.to_owned())];
     let cluster = Arc::new(
         Cluster::ready(Settings {

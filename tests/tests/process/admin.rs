@@ -579,8 +579,8 @@ async fn a_thousand_topics_of_one_request_take_few_images() {
                 .iter()
                 .all(|result| result["done"]["created"] == true)
     );
-    // The limit below is generous, because other tests change the cluster metadata at the same
-    // time.
+    // Creating 1,000 topics in one request must take far fewer than 1,000 metadata images. The
+    // limit is generous, because other tests change the metadata of this cluster at the same time.
     let images = version().await - before;
     eprintln!("1,000 topics of one request: {took:?}, {images} images");
     assert!(images < 500, "{images} images");

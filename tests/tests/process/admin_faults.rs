@@ -11,8 +11,9 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(sealed);
 
-/// The timeout for an unclean leader election, which may lose records. The brokers first wait 15 s
-/// for the other replicas.
+/// How long the test waits for an unclean leader election, in which an out-of-sync replica becomes
+/// the leader. The brokers start such an election only after waiting 15 seconds for the other
+/// replicas.
 const TAKEN_OVER: Duration = Duration::from_secs(60);
 
 fn sealed() -> Settings {

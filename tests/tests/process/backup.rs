@@ -245,7 +245,8 @@ async fn a_cluster_that_was_saved_under_load_goes_on_elsewhere() {
 
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     for _ in 0..2 {
-        // The second restore has nothing left to do.
+        // The restore runs twice. The second run finds everything already restored, and must
+        // succeed too.
         let restored = done(&pubsub(&cluster, &["restore", saved, "-q", "-o", "json"]).await);
         assert_eq!(restored["groups"], 2, "{restored}");
     }

@@ -8,8 +8,8 @@ use pubsub_tests::cluster::{Cluster, READY_DEADLINE, Settings};
 use pubsub_tests::http::Http;
 use std::sync::Arc;
 
-/// Returns a cluster with one record, whose brokers were all killed, and whose first broker has
-/// lost its volume.
+/// Starts a cluster and publishes one record. Then kills all brokers and wipes the volume of
+/// broker 1. Returns the cluster and the topic.
 async fn stopped_without_first_volume() -> (Arc<Cluster>, Topic) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "kept", "replication_factor=3").await;
@@ -21,8 +21,9 @@ async fn stopped_without_first_volume() -> (Arc<Cluster>, Topic) {
     (cluster, topic)
 }
 
-/// Starts only the empty broker, and waits until it logs `reason` for not creating a cluster. Then
-/// starts the other brokers, and checks that the empty broker rejoins them.
+/// Starts only broker 1, whose volume is empty, and waits until it logs `reason` as its reason for
+/// not creating a new cluster. Then starts the other brokers, and checks that broker 1 rejoins
+/// them.
 async fn waits_and_rejoins(cluster: &Cluster, topic: &Topic, reason: &str) {
     cluster.start_broker(1);
     eventually("the broker logs why it waits", READY_DEADLINE, async || {

@@ -1,5 +1,5 @@
-//! Runs a few of the schedules of `make chaos` once each, to check that no rule is broken and that
-//! the harness itself works.
+//! Runs a few of the fault schedules of `make chaos`, once each. This checks that the cluster's
+//! guarantees hold, and that the chaos harness itself works.
 
 use pubsub_tests::chaos::schedules::named;
 use pubsub_tests::chaos::{Options, one};
@@ -7,7 +7,8 @@ use pubsub_tests::cluster::shared::alone;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Runs one schedule once, and fails with the broken rules if there are any.
+/// Runs the named fault schedule once. Fails with a list of the violated guarantees, if there are
+/// any.
 async fn keeps_all_rules(name: &str) {
     let _alone = alone().await;
     let schedules = named(&[name.to_owned()]).expect("a schedule of that name");
@@ -20,7 +21,8 @@ async fn keeps_all_rules(name: &str) {
         times: 1,
         keep,
     };
-    // The run is not interrupted as long as the sender is alive.
+    // This test never interrupts the run. Keep the channel's sender alive anyway, because dropping
+    // it would count as an interruption.
     let (_interrupt, mut interrupted) = watch::channel(false);
     let run = one(
         &options.schedules[0],

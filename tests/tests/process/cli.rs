@@ -196,8 +196,8 @@ async fn the_lines_come_out_in_order_while_brokers_are_killed_during_publishing_
         lines == stored,
         "what was read is not what is stored, record by record"
     );
-    // A record whose response was lost is sent again. The publisher reports how many records may be
-    // duplicated.
+    // The publisher resends a record whose response was lost, so the log may contain duplicates.
+    // Their number must not exceed the number of possible duplicates that the publisher reported.
     let mut seen = BTreeSet::new();
     let once: Vec<String> = lines
         .iter()
@@ -247,8 +247,9 @@ async fn a_second_subscriber_of_the_group_goes_on_behind_the_first() {
     }
 }
 
-/// Starts a `pubsub subscribe` process, and waits until its standard error contains `says`. That
-/// text shows that it is reading or waiting for a partition.
+/// Starts a `pubsub subscribe` process, and waits until its standard error contains the text
+/// `says`. Callers pass the message that the process prints when it starts reading, or when it
+/// starts waiting for a partition.
 async fn worker(
     cluster: &Cluster,
     topic: &str,
@@ -271,7 +272,7 @@ async fn worker(
     tokio::time::timeout(COMMAND_DEADLINE, told)
         .await
         .unwrap_or_else(|_| panic!("it does not say {says:?}"));
-    // Keep draining its standard error.
+    // Keep reading the process's standard error, so that the process does not block on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = said.next_line().await {} });
     let out = BufReader::new(child.stdout.take().unwrap()).lines();
     (child, out)
@@ -350,7 +351,8 @@ async fn of_two_workers_with_one_name_the_later_takes_over_and_the_former_ends()
         "{said}"
     );
     topic.publish(1, "two").await;
-    // If a commit was still in flight, the first record is delivered again.
+    // Skip lines until the second record arrives. The first record is delivered again if the
+    // previous consumer's commit was still in flight at the takeover.
     while read_lines(&mut next, 1).await != ["two"] {}
 }
 
@@ -404,7 +406,8 @@ async fn what_is_asked_of_an_unknown_topic_or_no_broker_fails_with_a_reason() {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        // A command that fails immediately doesn't read its input.
+        // Ignore a write error, because a command that fails immediately exits without reading its
+        // input.
         let _ = command.stdin.take().unwrap().write_all(b"line\n").await;
         let output = command.wait_with_output();
         let output = tokio::time::timeout(COMMAND_DEADLINE, output)
@@ -506,8 +509,8 @@ async fn topics_groups_and_the_cluster_are_shown_as_json() {
     assert!(!text(&output.stdout).contains(&topic.name));
 }
 
-/// Changes one stored value while keeping the batch valid, so that only a comparison with other
-/// replicas can detect it.
+/// Replaces `value` with `forged` in a broker's stored batch, and keeps the batch valid. The broker
+/// cannot detect the change by itself, so only a comparison with other replicas reveals it.
 fn forge(data: &Path, value: &str, forged: &str) {
     let database = rusqlite::Connection::open(data.join("pubsub.sqlite")).unwrap();
     let mut found = Vec::new();
@@ -783,7 +786,8 @@ async fn replicas_move_and_a_drained_broker_is_taken_away_without_losing_a_recor
     cluster.sigterm(4).await.unwrap();
     assert_eq!(topic.publish(1, "after").await, 600);
     assert_eq!(topic.equal_log(&[1, 2, 3]).await.len(), 601);
-    // A drained broker does not count as missing.
+    // The cluster must report itself as healthy although broker 4 is stopped, because broker 4 was
+    // drained first.
     let health = format!("{}/healthz/cluster", cluster.url(1));
     eventually(
         "the cluster is whole without broker 4",
@@ -966,7 +970,8 @@ async fn a_local_cluster_outlives_its_terminal_under_nohup_and_stops_in_good_ord
         .args(["--discovery-port", &discovery])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
-    // Writes to this pipe fail, like writes to a closed terminal.
+    // Use a pipe without a reader as standard error. Writes to it fail, like writes to a closed
+    // terminal.
     let (_, errors) = std::io::pipe().unwrap();
     let mut local = local.stderr(errors).kill_on_drop(true).spawn().unwrap();
     let mut out = BufReader::new(local.stdout.take().unwrap()).lines();

@@ -21,7 +21,7 @@ fn storage_key(byte: u8) -> String {
     base64::engine::general_purpose::URL_SAFE.encode([byte; 32])
 }
 
-/// Returns the layout for a broker that is not a member of the cluster.
+/// Returns the ports and file paths for an additional broker that is not a member of the cluster.
 fn stranger(cluster: &Cluster, id: u32, data: &Path) -> BrokerLayout {
     let http = ports::free();
     let peer = ports::free();
@@ -582,7 +582,8 @@ async fn a_subscriber_that_comes_back_through_another_broker_continues_after_its
             (10, next),
             "through broker {via}: {answer}"
         );
-        // Only the first seven records are committed when the subscriber disconnects.
+        // Commit only seven of the ten records. The subscription in the next round must start at
+        // the eighth record.
         next += 7;
         let committed = i64::try_from(next).unwrap() - 1;
         let answer = topic
@@ -718,8 +719,8 @@ async fn a_broker_that_comes_back_is_ready_once_it_is_in_sync_again() {
     assert!(isr.contains(&victim), "ready, and not in sync: {isr:?}");
 }
 
-/// Adds `count` topics to the metadata of a stopped broker. Each topic has a 4 KB owner field, a
-/// size that earlier releases allowed.
+/// Adds `count` topics to the metadata file of a stopped broker. Each topic has an owner field of 4
+/// KB, which earlier releases allowed.
 fn add_topics(meta: &Path, count: u32) {
     let connection = rusqlite::Connection::open(meta).unwrap();
     let image: Vec<u8> = connection
@@ -761,8 +762,9 @@ async fn a_cluster_whose_metadata_is_larger_than_a_request_starts_and_brings_oth
     let cluster = Cluster::ready(Settings::default()).await;
     cluster.ids().into_iter().for_each(|id| cluster.kill9(id));
     for id in [2, 3] {
-        // Downgrade to the earlier format so that the file can be edited. That format has only one
-        // copy of the metadata, and no digest.
+        // Convert the data directory to the previous release's format, so that the test can edit
+        // the metadata file. The current format would reject the edit, because it stores a second
+        // copy of the metadata and a digest.
         let mut downgrade =
             std::process::Command::new(pubsub_tests::cluster::process::binary("pubsub"));
         assert!(
@@ -780,8 +782,8 @@ async fn a_cluster_whose_metadata_is_larger_than_a_request_starts_and_brings_oth
         .ids()
         .into_iter()
         .for_each(|id| cluster.start_broker(id));
-    // Don't wait for broker 1 to be ready. It is ready only once it is a voter again, which this
-    // test does not need.
+    // Wait only until broker 1 has the metadata, not until it is ready. Readiness also requires
+    // that the broker has become a voter again, which this test does not need.
     let listed = eventually(
         "broker 1 has the metadata",
         Duration::from_secs(90),

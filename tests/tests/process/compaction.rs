@@ -14,8 +14,8 @@ use tempfile::TempDir;
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Publishes one record per number, cycling through three keys, so that each record supersedes the
-/// one three before it.
+/// Publishes one record for each number in the range. The records cycle through three keys, so each
+/// record supersedes the record that was published three positions earlier.
 async fn publish(topic: &Topic, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let key = ["a", "b", "c"][usize::try_from(number % 3).unwrap()];
@@ -41,9 +41,10 @@ async fn left(topic: &Topic, id: u32) -> anyhow::Result<Vec<(u64, Value)>> {
         .collect())
 }
 
-/// Returns whether the records in `left` are a compacted log that contains `newest`. Some
-/// superseded records may remain: the next compaction round starts only after the log has doubled,
-/// and the newest batch is never compacted.
+/// Returns whether `left`, the records that remain in a log, show that the log was compacted. The
+/// log must contain every record in `newest`, and only a few others. Some superseded records may
+/// remain, because compaction runs again only after the log has doubled in size, and never
+/// processes the newest batch.
 fn is_compacted(left: &[(u64, Value)], newest: &[(u64, Value)]) -> bool {
     newest.iter().all(|record| left.contains(record)) && left.len() <= 2 * newest.len() + 1
 }
@@ -73,8 +74,8 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
         })
         .await;
     }
-    // Committed offsets stay valid. A consumer in the middle of the log continues with the next
-    // remaining record.
+    // A committed offset stays valid even if compaction has removed its record. The consumer
+    // continues with the next record that still exists.
     topic
         .commit(2, "readers", "one", 9)
         .await

@@ -1,5 +1,5 @@
-//! Compressed batches. They are stored as received once all brokers can read them, and readers get
-//! them uncompressed.
+//! Tests of compressed batches. Once the cluster's feature level shows that all brokers support
+//! compression, such batches are stored as they were received. Readers get them uncompressed.
 
 use anyhow::ensure;
 use pubsub_core::ids::LeaderEpoch;
@@ -26,7 +26,7 @@ fn batch() -> Batch {
     builder.build(0, LeaderEpoch(0), 0).unwrap()
 }
 
-/// Returns the bytes of the newest batch that a broker stores.
+/// Returns the size in bytes of the newest batch of `RECORDS` records that a broker stores.
 fn newest(cluster: &Cluster, broker: u32) -> anyhow::Result<usize> {
     let file = cluster.place(broker).data.join("pubsub.sqlite");
     let connection =
@@ -58,7 +58,8 @@ async fn a_compressed_batch_is_stored_as_it_came_and_read_as_what_it_holds() {
             }
             Ok(answer["base_offset"].as_u64().unwrap())
         };
-        // The first batches are stored uncompressed, until the cluster's feature level has risen.
+        // Publish until a batch is stored compressed. Brokers store batches uncompressed until the
+        // cluster has raised its feature level to the level that allows compression.
         let offset = eventually(
             "batches are stored compressed",
             Duration::from_secs(20),
@@ -82,7 +83,8 @@ async fn a_compressed_batch_is_stored_as_it_came_and_read_as_what_it_holds() {
             );
         }
     }
-    // Clients of the previous release request batches too, and do not support compression.
+    // A reader that requests whole batches must also get them uncompressed, because clients of the
+    // previous release request batches and do not support compression.
     let url = topic.url(3, "records?partition=0&from=0&max_records=1000");
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
     let answer = pubsub_tests::http::Http::new()
@@ -111,8 +113,9 @@ async fn a_topic_says_how_batches_are_compressed_that_come_plain() {
             .unwrap()
             .expect(200);
         assert_eq!(altered["config"]["compression"], compression);
-        // Retry, because the leader may be another broker, which learns of the new setting slightly
-        // later.
+        // Retry the publish until the new `compression` setting has taken effect. The partition's
+        // leader may learn of the setting slightly later than the broker that acknowledged the
+        // change.
         let publish = async || {
             let content = Content::of(BATCH_MEDIA_TYPE, plain.bytes().to_vec());
             let answer = topic.post(via, "", content).await?.expect(200);

@@ -342,7 +342,7 @@ async fn an_expected_offset_is_that_of_one_partition() {
         .await
         .unwrap()
         .expect(200);
-    // More lines than fit in one batch.
+    // Build an NDJSON body with more records than fit in one batch.
     let lines = Content::of("application/x-ndjson", "{\"value\":1}\n".repeat(10_500));
     for partition in 0..3 {
         let query = format!("?partition={partition}");

@@ -264,8 +264,9 @@ async fn offsets_and_partitions_outside_of_a_topic_are_refused_or_waited_for() {
     let (_cluster, topic) = topic("outside").await;
     topic.publish(1, "only").await;
     for id in [1, 2, 3] {
-        // An offset beyond the end is not an error, because a new leader may lag behind what the
-        // client has already read.
+        // A poll at an offset beyond the log end returns no records instead of an error. A client
+        // may legitimately send such an offset, because a new leader's high watermark may lag
+        // behind what the client has already read.
         let body = topic
             .poll(id, "from_offset=1000&timeout_ms=100")
             .await
@@ -573,7 +574,8 @@ fn raw_exchange(address: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
     stream
         .set_read_timeout(Some(Duration::from_secs(2)))
         .unwrap();
-    // The peer may close the connection at the first invalid byte.
+    // Ignore write errors, because the broker may close the connection as soon as it reads an
+    // invalid byte.
     let _ = stream.write_all(bytes);
     let mut back = Vec::new();
     let _ = stream.read_to_end(&mut back);

@@ -1,6 +1,8 @@
-//! Checks the OpenAPI description against the brokers: every operation, every parameter bound, and
-//! every listed error. An error that is not triggered here must name the test that covers it.
-//! Otherwise `everything_described_is_shown` fails.
+//! Checks the OpenAPI description against running brokers. The tests cover every operation, every
+//! parameter bound, and every error that the description lists.
+//!
+//! If a listed error cannot be triggered here, a table in this file must name the test that covers
+//! the error. Otherwise the test `everything_described_is_shown` fails.
 
 use anyhow::bail;
 use base64::Engine;
@@ -147,8 +149,8 @@ const ABORT: &str = "POST /admin/transactions/{transactional_id}/abort";
 const ABORT_HANGING: &str = "POST /admin/transactions/abort";
 const RECOVER: &str = "POST /admin/brokers/{broker}/recover";
 
-/// Operations that need a larger cluster or a Kafka client, each with the test that covers its
-/// success.
+/// Operations that cannot succeed in this file's tests, because they need a larger cluster or a
+/// Kafka client. Each entry names the file and the test in which the operation succeeds.
 const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     (
         "POST /admin/rebalance",
@@ -262,7 +264,8 @@ async fn ask(case: &Case) -> Answer {
 /// The topics and groups that the cases use.
 struct World {
     cluster: Common,
-    /// Two partitions on two brokers, with three records in each.
+    /// A topic with two partitions and a replication factor of two. Each partition has three
+    /// records.
     topic: Topic,
     /// A topic with one partition and two replicas, both of which must store each record.
     /// `follower` is the broker with the non-leading replica, and `stranger` is the broker without
@@ -270,12 +273,13 @@ struct World {
     pair: Topic,
     follower: u32,
     stranger: u32,
-    /// An empty topic that has an owner. Broker 1 leads it, `owned_follower` follows, and
-    /// `owned_stranger` has no replica.
+    /// An empty topic that has an owner. Its leader is broker 1. `owned_follower` is the broker
+    /// with its other replica, and `owned_stranger` is the broker without a replica.
     owned: Topic,
     owned_follower: u32,
     owned_stranger: u32,
-    /// A group whose member `c` reads `single`. The group `idle` has no members.
+    /// A group whose member `c` reads the topic `single`. The next field, `idle`, is a group
+    /// without members.
     group: String,
     idle: String,
     single: Topic,
@@ -843,7 +847,8 @@ impl World {
         cases
     }
 
-    /// The work queue cases. They must run before [`Self::grouping`], which deletes the idle group.
+    /// Returns the test cases for work queues. They use the group `idle`, so they must run before
+    /// the cases of [`Self::grouping`], which delete that group.
     fn working(&self) -> Vec<Case> {
         let topic = &self.topic.name;
         let single = &self.single.name;
@@ -949,7 +954,8 @@ impl World {
         ]
     }
 
-    /// The redrive cases. They must run before [`Self::grouping`], which deletes the idle group.
+    /// Returns the test cases for redriving dead letters. They use the group `idle`, so they must
+    /// run before the cases of [`Self::grouping`], which delete that group.
     fn redriving(&self) -> Vec<Case> {
         let single = &self.single.name;
         let idle = &self.idle;
@@ -1612,8 +1618,8 @@ impl World {
     }
 }
 
-/// Checks a response against its case and the description, and returns the operation and result
-/// that it covers.
+/// Checks a response against the case's expected result and against the OpenAPI description.
+/// Returns the case's operation and expected result, so that the caller can record them as covered.
 fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, String) {
     let operation = operations
         .iter()
@@ -1985,8 +1991,9 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
             .map(drop)
     })
     .await;
-    // Skip the recovery operations. They are meant for brokers that can't join their cluster, so
-    // they work without a cluster.
+    // Select the operations that must fail while the broker has not joined a cluster. Leave out the
+    // two recovery operations, because they are designed to work on a broker that cannot join its
+    // cluster.
     let needs_one = |operation: &&Operation| {
         operation
             .errors()
@@ -2046,8 +2053,8 @@ async fn publishes_are_refused_for_certain_without_replicas_or_room() {
     topic.publish(1, "all are there").await;
     let leader = topic.leader().await;
     cluster.kill9(cluster.others(leader)[0]);
-    // Retry until the leader learns that the follower has failed. Before that, a publish has an
-    // unknown outcome instead of being rejected.
+    // Retry until the publish is rejected. The leader rejects publishes only after it has learned
+    // that the follower failed. Until then, a publish times out with an unknown outcome.
     let refused = eventually("the leader knows", Duration::from_secs(30), async || {
         let answer = topic
             .post(leader, "?timeout_ms=1000", Content::json(r#"{"value":1}"#))

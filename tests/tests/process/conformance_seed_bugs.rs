@@ -76,7 +76,8 @@ async fn seed_bug_08_numbers_that_json_does_not_have_are_refused_and_polls_go_on
                 answer.expect_problem(422, "");
             }
         }
-        // A number too large for a float is valid JSON, so it must be either rejected or preserved.
+        // A number that is too large for a float is still valid JSON. The broker must either reject
+        // the record or store the number unchanged.
         let answer = topic
             .post(id, "", Content::json(r#"{"value":1e400}"#))
             .await
@@ -132,7 +133,8 @@ async fn seed_bug_14_a_group_has_one_consumer_through_all_brokers() {
     topic.publish_many(1, (0..10).map(Value::from)).await;
     topic.settle().await;
     let outside = stranger_to(&cluster, &topic).await;
-    // Polls with a zero timeout succeed only once the coordinators exist, so wait for them.
+    // Subscribe once, to wait until the group coordinators exist. The polls below have a timeout of
+    // zero, and would fail if the coordinators were still being created.
     topic
         .subscribe(outside, &unique("group"), "a")
         .await
@@ -489,7 +491,8 @@ async fn seed_bug_22_nobody_becomes_controller_by_a_line_to_a_port() {
             "{\"type\":\"HEARTBEAT\",\"from\":1}\n",
         ] {
             let mut stream = TcpStream::connect(cluster.place(id).peer).unwrap();
-            // The listener may close the connection before the line is written.
+            // Ignore write errors, because the broker may close the connection before the whole
+            // line is written.
             let _ = stream.write_all(line.as_bytes());
         }
         let message = json!({"header": {"cluster_id": null, "from": 1, "from_storage": uuid::Uuid::nil(), "to": id, "proto": 1},

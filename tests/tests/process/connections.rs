@@ -1,4 +1,4 @@
-//! More connections than a broker has file descriptors.
+//! Tests in which clients open more connections than a broker has file descriptors.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -34,7 +34,8 @@ async fn idle_connections(address: SocketAddr) -> Vec<TcpStream> {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        // The broker may have closed it already.
+        // Ignore write errors, because a broker that is at its connection limit may already have
+        // closed the connection.
         let _ = stream.write_all(b"G").await;
         connections.push(stream);
     }
@@ -103,8 +104,9 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
             .is_err()
     );
 
-    // Check that broker 1 still has file descriptors for its own work. It needs new connections to
-    // the restarted peer, and new segment files for these records.
+    // Check that broker 1 has kept enough file descriptors for its internal work. Restarting broker
+    // 2 forces broker 1 to open new peer connections, and the large publishes force it to create
+    // new segment files.
     cluster.restart(2);
     cluster.wait_ready().await;
     topic.wait_isr(2, &[1, 2, 3]).await;

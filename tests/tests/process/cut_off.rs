@@ -23,7 +23,8 @@ use tokio::time::timeout;
 const DEADLINE: Duration = Duration::from_secs(40);
 const NOT_LEADER: i16 = 6;
 
-/// Returns a cluster, a topic with one record, and its leader, which is not the controller.
+/// Starts a cluster and creates a topic with one record. Returns the cluster, the topic, and the id
+/// of the topic's leader. The leader is not the controller.
 async fn start(discovery: bool) -> (Arc<Cluster>, Topic, u32) {
     let cluster = Arc::new(
         Cluster::ready(Settings {
@@ -120,8 +121,8 @@ async fn a_cut_off_leader_returns_its_records_but_tells_no_reader_that_there_are
     );
     assert_eq!(topic.replicas(id).await.unwrap()["owner"], Value::Null);
 
-    // The broker still serves the records that it has, and stays ready, because it has no evidence
-    // that any other broker is running.
+    // The cut-off broker keeps serving the records that it has, and stays ready. It would reject
+    // clients only if it had evidence that other brokers are running, and it has none.
     assert_eq!(
         get(topic.url(id, "records?from=0")).await.expect(200)["records"][0]["value"],
         "before"

@@ -42,7 +42,8 @@ async fn start(brokers: u32, more: &[(&str, &str)]) -> Arc<Cluster> {
     )
 }
 
-/// Creates a topic with size retention and 300 records in segments, replicated to every broker.
+/// Creates a topic that has a `retention_bytes` limit and a replica on every broker. Publishes 300
+/// records, which end up in segment files. Returns the topic and its records.
 async fn orders(cluster: &Arc<Cluster>) -> (Topic, Vec<Stored>) {
     let query = format!(
         "rf={}&retention_bytes=10000000&wait=ready",
@@ -167,7 +168,8 @@ async fn a_flipped_bit_in_a_size_deletes_no_record_and_the_broker_rejoins() {
     let cluster = start(4, &[]).await;
     let (topic, records) = orders(&cluster).await;
 
-    // Broker 4 is not a voter, so it has no metadata of its own.
+    // Corrupt broker 4 while it is stopped, and then broker 1 while it is running. Broker 4 is not
+    // a voter, so unlike broker 1 it stores no cluster metadata on its volume.
     for (victim, is_stopped) in [(4, true), (1, false)] {
         let data = cluster.place(victim).data;
         elect(&cluster, &topic.name, if is_stopped { 2 } else { victim }).await;

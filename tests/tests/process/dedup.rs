@@ -29,7 +29,7 @@ fn body(value: &Value) -> Content {
     Content::json(value.to_string())
 }
 
-/// Returns records that have these numbers as key and value.
+/// Returns `count` records. Each record has its index as both key and value.
 fn numbered(count: u32) -> Value {
     Value::from_iter((0..count).map(|number| json!({"key": number.to_string(), "value": number})))
 }
@@ -186,8 +186,8 @@ async fn binary_readers_get_ordinary_batches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_request_is_refused_wherever_it_would_go() {
     let cluster = CLUSTER.get().await;
-    // Each partition has only one replica, so no broker has a local copy of another broker's
-    // partitions.
+    // Give each partition only one replica. A broker then cannot detect a reused idempotency key
+    // from its local data alone, because the key may be stored in a partition on another broker.
     let topic = Topic::create(&cluster, 1, "reused", "rf=1&partitions=6&wait=ready").await;
     let first = body(&json!({"value": 1}));
     send(&topic, 1, "partition=0", "a", &first)

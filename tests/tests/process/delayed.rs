@@ -150,7 +150,8 @@ async fn records_of_one_key_with_one_delay_keep_their_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    // Use eight topics, so that their delayed records are spread over the leaders of `__later`.
+    // Use eight topics, so that the delayed records are spread over several brokers. The records
+    // wait in the internal topic `__later`, whose partitions have different leaders.
     let mut topics = Vec::new();
     for _ in 0..8 {
         topics.push((
@@ -281,7 +282,9 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
     let records = Content::json(json!({"records": records}).to_string());
     publish_delayed(&topic, 1, "?delay_ms=2000", records, keys.len()).await;
     publish_delayed(&topic, 1, "?delay_ms=2000&partition=1", value("given"), 1).await;
-    // The keys in a client-encoded batch do not affect the choice of partition.
+    // Publish a batch that the client has encoded itself. The broker does not choose the partition
+    // of such a batch by its keys, so use a key that hashes to one of the partitions that are added
+    // later.
     let new = (0..)
         .map(|at: u32| format!("new{at}"))
         .find(|key| partition_of_key(key.as_bytes(), 5) >= 2)

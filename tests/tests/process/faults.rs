@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 static CLUSTER: Shared = Shared::new(Settings::with_proxies);
 
-/// The maximum time without any acknowledgement that a fault may cause, at a timeout scale of 1.
-/// The target is 2 s.
+/// The maximum time for which a fault may stop all acknowledgements, before the test's timeout
+/// scale is applied. The product's goal is 2 seconds.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 fn assert_pause(fault: &str, pause: Duration) {
@@ -107,8 +107,9 @@ async fn nothing_acknowledged_is_lost_when_all_brokers_are_killed_at_once() {
     history.check(&topic.equal_log(&cluster.ids()).await);
 }
 
-/// Creates topics through the given brokers until a creation is acknowledged, and returns the names
-/// of all acknowledged topics.
+/// Attempts to create a topic through each of the brokers in `through`, and repeats this until at
+/// least one creation is acknowledged. Returns the names of all topics whose creation was
+/// acknowledged.
 async fn create_somehow(cluster: &Cluster, through: &[u32], name: &str) -> BTreeSet<String> {
     let http = Http::new();
     eventually(
@@ -197,8 +198,9 @@ async fn a_frozen_controller_is_replaced_and_commands_nobody_when_it_wakes_up() 
     wait_listed_everywhere(&cluster, &names).await;
 }
 
-/// Cuts links for 5 s under load. Meanwhile, topics are created through the majority's brokers, and
-/// a creation is attempted on broker `cut`.
+/// Calls `make` to cut some links of broker `cut`, and heals them after 5 seconds, while clients
+/// publish and read. During the cut, creates topics through the other brokers, and also attempts to
+/// create a topic through broker `cut`.
 async fn cut_under_load(
     fault: &str,
     cluster: &Arc<Cluster>,
@@ -280,8 +282,8 @@ async fn a_controller_that_hears_but_sends_nothing_is_replaced_without_loss() {
     cut_under_load("controller mute for 5 s", &cluster, controller, mute).await;
 }
 
-/// Deletes and recreates a topic while the broker with its only replica is cut off from the
-/// controller, so that this broker does not learn of the change.
+/// Deletes and recreates a topic whose only replica is on broker `leader`. The controller's link to
+/// that broker is cut in the meantime, so the broker does not learn of the change.
 async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u32) {
     let http = Http::new();
     let controller = cluster.controller().await.0;
@@ -300,7 +302,9 @@ async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u3
             if made.status == 200 {
                 return Ok(());
             }
-            // The controller noticed in the meantime that the leader is unreachable, so start over.
+            // The creation failed because the controller has already detected that the leader is
+            // unreachable. Heal the link and create the topic again, so that the next attempt can
+            // start from the beginning.
             cluster.proxies().heal();
             cluster.wait_ready().await;
             http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}"))
@@ -358,8 +362,8 @@ async fn seed_bug_01_a_follower_that_was_away_holds_every_record_before_it_may_l
     cluster.kill9(follower);
     load.progress(200).await;
     cluster.start_broker(follower);
-    // Publishing continues while the follower catches up. Pushes of new records must not make it
-    // skip the missed ones.
+    // Keep publishing while the follower catches up. The follower must not skip the records that it
+    // missed when the leader sends it newer records.
     load.progress(200).await;
     topic.wait_isr(leader, &cluster.ids()).await;
     cluster.kill9(leader);
@@ -582,9 +586,10 @@ async fn seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_
     assert_eq!(values, ["first", "second", "third"]);
 }
 
-/// Freezes a follower, publishes, and reads from every broker. Returns whether the follower was
-/// still in the ISR after the reads. The result of the reads is meaningful only in that case,
-/// because the records can be committed once the follower has left the ISR.
+/// Freezes a follower, publishes a record, and checks that no broker returns the record to readers.
+/// Returns whether the follower was still in the ISR after the reads. The check is meaningful only
+/// in that case, because the record can be committed without the follower once the follower has
+/// left the ISR.
 async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     let topic = Topic::create(cluster, 1, "uncommitted", "rf=3").await;
     let leader = topic.leader().await;
@@ -648,8 +653,9 @@ async fn timed_publish(topic: &Topic, via: u32, value: &str) -> Duration {
     start.elapsed()
 }
 
-/// Asserts that publishes were fast. A slow disk may delay one of them, but waiting for a hung
-/// broker would delay all.
+/// Asserts that the publish durations in `taken` are short. The median has a stricter limit than
+/// the maximum, because a slow disk may delay a single publish, whereas waiting for a hung broker
+/// would delay every publish.
 fn assert_quick(mut taken: Vec<Duration>) {
     taken.sort();
     let median = taken[taken.len() / 2];
@@ -708,8 +714,8 @@ async fn seed_bug_11_publishing_elsewhere_does_not_feel_a_hung_controller() {
     let cluster = CLUSTER.exclusive().await;
     let controller = cluster.controller().await.0;
     let rest = cluster.others(controller);
-    // Replicas are spread over the brokers, so within a few attempts a topic with two replicas
-    // lands on the other two brokers.
+    // Create topics with two replicas until one has no replica on the controller. A few attempts
+    // are enough, because the replicas of new topics are spread over all brokers.
     let mut found = None;
     for _ in 0..12 {
         let topic = Topic::create(
@@ -796,8 +802,9 @@ async fn seed_bug_12_a_hung_leader_is_replaced_and_a_publish_given_up_on_is_not_
     assert!(given_up <= 1, "it was stored {given_up} times: {log:?}");
 }
 
-/// A leader is paused and replaced. When it resumes, it receives a request that its successor has
-/// already completed.
+/// A leader is paused, and another broker takes over. When the old leader resumes, it receives a
+/// retry of a publish that the new leader has already stored. The response must report the publish
+/// as a duplicate, and must not reject it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has() {
     let _alone = alone().await;

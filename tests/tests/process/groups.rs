@@ -25,7 +25,9 @@ use tokio::task::LocalSet;
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
-/// The timeout for a takeover, which needs a session to expire and the next heartbeats to arrive.
+/// How long a test waits for a consumer to take over another consumer's partitions. The old
+/// consumer's session must expire first, and the remaining consumers must then send their next
+/// heartbeats.
 const TAKEN_OVER: Duration = Duration::from_secs(20);
 
 /// The capacity of the buffer for a consumer's output lines. It exceeds what any test prints.
@@ -438,8 +440,8 @@ async fn zombie_consumer_commit() {
     late(&epoch).await;
     two.signal(Signal::INT);
     group.wait_shares(2, &[("one", 1)], TAKEN_OVER).await;
-    // The consumer owns the partition again, but in a newer epoch, so a commit with its old epoch
-    // must still be rejected.
+    // Consumer `one` owns the partition again, but with a newer member epoch. A commit that carries
+    // its old epoch must still be rejected.
     late(&epoch).await;
     committed(14).await;
     let again: Vec<String> = one
@@ -454,8 +456,9 @@ async fn zombie_consumer_commit() {
     );
 }
 
-/// Returns group names that map to partition 0 of `__groups`. The harness can find only the leader
-/// of that partition, which coordinates these groups.
+/// Returns group names that map to partition 0 of `__groups`. The leader of that partition
+/// coordinates these groups. Tests use these names when they need to know a group's coordinator,
+/// because the harness can look up only the leader of partition 0.
 fn of_first_partition() -> impl Iterator<Item = String> {
     let first =
         |name: &String| partition_of(&Reader::Group(GroupId::try_from(name.clone()).unwrap())) == 0;

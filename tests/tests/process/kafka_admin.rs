@@ -34,8 +34,8 @@ async fn connect(cluster: &Cluster, via: u32) -> Connection {
     Connection::open(cluster.place(via).kafka).await.unwrap()
 }
 
-/// Restarts a broker with an outside Kafka port, which serves clients that can reach only one
-/// address. Returns the port's address.
+/// Restarts a broker with `PUBSUB_KAFKA_OUTSIDE_PORT` set, and returns the address of that port.
+/// The port is meant for Kafka clients that can reach only a single address of the cluster.
 async fn open_outside_port(cluster: &Cluster, id: u32) -> SocketAddr {
     let address = ports::free();
     cluster.set_environment(
@@ -92,7 +92,8 @@ async fn await_partition(
     .await;
 }
 
-/// Sends a request of a flexible version, and reads all of its response after the throttle time.
+/// Sends a Kafka request in a flexible API version (one with tagged fields). Skips the throttle
+/// time in the response, parses the rest with `read`, and checks that no bytes are left.
 async fn call<T>(
     connection: &mut Connection,
     (api, version): (Api, i16),

@@ -60,7 +60,8 @@ async fn get(cluster: &Cluster, via: u32, path: &str) -> anyhow::Result<Value> {
     Ok(response.json())
 }
 
-/// A member that uses version 0 of the classic protocol, which has no `MEMBER_ID_REQUIRED`.
+/// A group member that uses version 0 of Kafka's classic group protocol. In that version, the first
+/// join succeeds directly, without the extra `MEMBER_ID_REQUIRED` round trip.
 struct Member {
     kafka: Connection,
     group: String,
@@ -78,7 +79,8 @@ impl Member {
         }
     }
 
-    /// Joins the group, and returns the members to which this one must assign partitions.
+    /// Joins the group. If this member is chosen to assign the partitions, returns the ids of the
+    /// members to assign them to.
     async fn join(&mut self, assignor: &str, topic: &str) -> Vec<String> {
         let mut input = Writer::bare();
         input.i16(0).i32(1).string(topic).i32(-1);

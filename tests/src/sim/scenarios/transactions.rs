@@ -61,8 +61,8 @@ pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
 }
 
 /// The transaction coordinator is cut off from the followers of its own log just before a
-/// transaction commits. The producer then dies. The coordinator can still send markers to the
-/// transaction's partitions.
+/// transaction commits. The producer then dies. The coordinator can still reach the partitions that
+/// the transaction wrote to.
 pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
     begin(world)?;
     for _ in 0..3 {

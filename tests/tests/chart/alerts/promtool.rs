@@ -32,7 +32,8 @@ fn cases() -> Cases {
     serde_yaml::from_str(include_str!("cases.yaml")).unwrap()
 }
 
-/// Returns `series`, labeled as the series of a release in `namespace`.
+/// Converts `series` into `promtool` input, and adds the labels that the series would have in a
+/// release in `namespace`.
 fn input(series: &Series, namespace: &str) -> Vec<Value> {
     let expand = |name: &str| {
         let mut name = name.to_owned();
@@ -175,8 +176,8 @@ fn every_alert_has_a_case_with_the_labels_that_its_annotations_use() {
         fired.keys().map(String::as_str).collect(),
         "each alert needs a fault in cases.yaml"
     );
-    // Check that every alert in the template was rendered. Otherwise an alert that must be enabled
-    // by a chart value would escape this test.
+    // Check that every alert in the template was rendered. An alert that is rendered only when a
+    // chart value enables it could otherwise go untested.
     let template = root().join("charts/pubsub/templates/monitoring/prometheusrule.yaml");
     assert_eq!(
         fs::read_to_string(template)

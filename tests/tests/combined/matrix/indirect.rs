@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use serde_json::{Value, json};
 
-/// Takes a job of the fixture's group from `topic`, and reports it as permanently failed.
+/// Takes a job from `topic` as a worker of the fixture's group, and reports the job as permanently
+/// failed.
 async fn fail_job(worker: &Caller, via: u32, topic: &str, fixture: &Fixture) -> Result<()> {
     let take =
         json!({"topic": topic, "group_id": fixture.group, "max_records": 1, "timeout_ms": 1_000});
@@ -116,8 +117,8 @@ async fn reading_a_topic_never_creates_the_dead_letter_topic_of_its_dead_letter_
                 let take = json!({"topic": fixture.fill(topic), "group_id": fixture.group, "timeout_ms": 0});
                 reader.send(via, "POST /take", &take).await?;
             }
-            // Failing the job creates `{topic}.dead`. The loop then fails the dead letter in that
-            // topic too.
+            // Fail a job in the original topic, which creates the dead-letter topic `{topic}.dead`.
+            // Then take the resulting dead letter as a job from that topic, and fail it too.
             world.publish(&fixture.fill("{topic}")).await?;
             for topic in [fixture.fill("{topic}"), letters.clone()] {
                 fail_job(&reader, via, &topic, &fixture).await?;
@@ -180,8 +181,9 @@ async fn dead_letters_overwrite_keys_of_a_compacted_topic_only_with_a_publish_gr
         let worker = Account::create(world, &[source, group]).await?.caller;
         let configure = fixture.fill("PATCH /groups/{group}");
         let settings = json!({"topic": topic, "dead_letter_topic": letters});
-        // The worker has no grant for the dead-letter topic. The broker may reject or accept this
-        // setting, but must not write to that topic for the worker.
+        // The worker has no grant for the dead-letter topic that it configures here. The broker may
+        // accept or reject the setting. In either case, it must not write to that topic on the
+        // worker's behalf.
         worker.send(via, &configure, &settings).await?;
         fail_job(&worker, via, topic, &fixture).await?;
         ensure_open(&settled(world, topic, &fixture).await?, &letters)?;
@@ -227,8 +229,8 @@ async fn no_grant_reaches_an_internal_topic() {
                 };
                 let outcome = match row.operation {
                     _ if !names_topic => continue,
-                    // Kafka clients get an unknown-topic error, which is retriable, so send only
-                    // once.
+                    // Send the Kafka request directly, without the helper that retries. An internal
+                    // topic is reported as unknown, and the helper would keep retrying that error.
                     Operation::Kafka(api) => {
                         let code = fixture
                             .request(api)

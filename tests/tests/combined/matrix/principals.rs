@@ -1,4 +1,4 @@
-//! The columns of the matrix: the principals that send requests, and their grants.
+//! The principals that send requests in the authorization matrix test, and their grants.
 
 use super::world::World;
 use crate::caller::{Caller, NO_BODY, items};
@@ -20,16 +20,18 @@ pub(super) const ALL: Permissions = PUBLISH | READ | MANAGE;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Principal {
     Anonymous,
-    /// Has these permissions on the topics and groups of the fixtures.
+    /// A principal with these permissions on the topics and groups that the test requests refer to.
     Team {
         topic: Permissions,
         group: Permissions,
     },
-    /// Has every permission on other topics and groups.
+    /// A principal with every permission, but only on topics and groups that the test requests do
+    /// not refer to.
     OtherTeam,
-    /// Had every permission on the fixtures, but the grants were revoked.
+    /// A principal that had every permission on the test's topics and groups, until its grants were
+    /// revoked.
     Revoked,
-    /// Has these permissions on `*`.
+    /// A principal with these permissions on the pattern `*`, that is, on all topics and groups.
     Wildcard(Permissions),
     Administrator,
 }
@@ -39,13 +41,15 @@ pub(super) enum Principal {
 pub(super) enum Need {
     Nothing,
     Token,
-    /// Any one of the permission sets in the first field on the topic, and the permissions in the
-    /// second field on the group.
+    /// Requires permissions on both the topic and the group. The first field lists alternative
+    /// permission sets for the topic, and any one of them is enough. The second field is the
+    /// permission set required on the group.
     Grants(&'static [Permissions], Permissions),
-    /// Any one of the permission sets in the first field on the topic, and any one of those in the
-    /// second field on the group.
+    /// Like `Grants`, but with alternatives for the group too. The principal needs one of the
+    /// permission sets in the first field on the topic, and one of the sets in the second field on
+    /// the group.
     Either(&'static [Permissions], &'static [Permissions]),
-    /// `read` or `monitor` on `*`.
+    /// Requires the `read` or `monitor` permission on the pattern `*`, that is, on all topics.
     ReadAllTopics,
     Administrator,
 }
@@ -105,8 +109,8 @@ impl Need {
 }
 
 impl Principal {
-    /// Returns the principals for the rejection tests. Each is tested against every operation for
-    /// which it lacks the required permissions.
+    /// Returns the principals that are used to test the rejection of requests. Each principal is
+    /// tested with every operation for which it lacks the required permissions.
     pub(super) fn insufficient() -> Vec<Self> {
         let mut all = vec![
             Self::Anonymous,
@@ -137,7 +141,8 @@ impl Principal {
         all
     }
 
-    /// Creates the grants, and returns a caller once every broker knows them.
+    /// Creates this principal's grants, and waits until every broker knows them. Returns a client
+    /// that authenticates as the principal.
     pub(super) async fn create(self, world: &World, is_user: bool) -> Result<Caller> {
         let (pattern, topic, group) = match self {
             Self::Anonymous => return Ok(world.admin.with_token(None)),
@@ -227,7 +232,8 @@ impl Account {
         .await
     }
 
-    /// Creates a token, which is valid only while a grant lists it.
+    /// Creates an account that authenticates with a static token. The token is valid only while at
+    /// least one grant lists it.
     pub(super) async fn create_token(world: &World, grants: &[Grant<'_>]) -> Result<Self> {
         let name = world.unique("pst_token");
         let hash: String = Sha256::digest(&name)

@@ -1,5 +1,5 @@
-//! The column "revoked while waiting": a request that is already in progress loses its access
-//! within 5 s.
+//! Tests of grants that are revoked while a request is waiting for records. The request must lose
+//! its access within 5 seconds.
 
 use super::assert_all;
 use super::principals::{Account, READ};
@@ -47,8 +47,8 @@ struct Case {
     wait: Wait,
     role: Role,
     loss: Loss,
-    /// Whether a record arrives after the revocation. Without one, nothing but the revocation can
-    /// end the wait.
+    /// Whether the test publishes a record after the revocation. If it does not, only the
+    /// revocation itself can end the waiting request.
     publishes: bool,
 }
 
@@ -98,7 +98,7 @@ impl Case {
         let via = world.broker(self.role);
         let to_end = fixture.json(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#);
         world.admin.call(via, "POST /commit", &to_end).await?;
-        // The first grant is the one to be revoked.
+        // The test later revokes the first grant in the list, so the order of the grants matters.
         let topic = ("topics", fixture.topic.as_str(), READ);
         let group = ("groups", fixture.group.as_str(), READ);
         let grants = match self.loss {
@@ -125,7 +125,9 @@ impl Case {
             anyhow::Ok(())
         };
         tokio::select! {
-            // The request was authorized when it started, so a refusal is due to the revocation.
+            // The request may be rejected before `revoke` has completed. That counts as success,
+            // because the request was authorized when it started, so only the revocation can have
+            // caused the rejection.
             refused = &mut waiting => return refused,
             revoked = revoke => revoked?,
         }
@@ -134,9 +136,9 @@ impl Case {
             .context("it is still waiting")?
     }
 
-    /// Waits until the group's description shows that the request is waiting. For a request without
-    /// a group this cannot be observed, so the test only ensures that it is sent before the
-    /// revocation.
+    /// Waits until the group's description shows that the request is waiting for records. A request
+    /// that uses no group does not appear in any description. For such a request, the test only
+    /// ensures that it was sent before the revocation.
     async fn await_waiting(self, world: &World, fixture: &Fixture) -> Result<()> {
         until("the request waits", async || {
             let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
@@ -248,9 +250,10 @@ impl Case {
             let outcome = request.send(&mut connection, api).await;
             if let (Api::Heartbeat, Ok(response)) = (api, &outcome) {
                 ensure!(response.code != 0, "still a member");
-                // If a heartbeat races with the revocation of the token, it is rejected as if the
-                // member had only lost a grant. Try again, because the next heartbeat makes the
-                // broker close the connection.
+                // When the token is revoked, the broker must close the connection. A heartbeat that
+                // races with the revocation gets an error code instead, as if only a grant had been
+                // revoked. In that case, fail this attempt so that another heartbeat is sent, which
+                // makes the broker close the connection.
                 ensure!(self.loss != Loss::Token, "still connected: {response:?}");
             }
             Ok(outcome)
@@ -258,8 +261,8 @@ impl Case {
         match outcome.await? {
             Ok(response) => {
                 let has_record = String::from_utf8_lossy(&response.body).contains(SECRET_VALUE);
-                // These codes make every Kafka client rejoin the group. The main matrix test checks
-                // that the rejoin is rejected.
+                // A heartbeat is rejected with an error code that makes every Kafka client rejoin
+                // the group. The test in `matrix.rs` checks that the broker then rejects the join.
                 let expected = match (api, self.loss) {
                     (Api::Heartbeat, Loss::TopicGrant) => &[REBALANCE_IN_PROGRESS][..],
                     (Api::Heartbeat, Loss::GroupGrant) => &[UNKNOWN_MEMBER_ID],
@@ -270,7 +273,8 @@ impl Case {
                     "{response:?}"
                 );
             }
-            // Brokers close the connection of a client that is no longer authenticated.
+            // A closed connection is expected only if the token itself was revoked, because the
+            // client is then no longer authenticated.
             Err(error) => ensure!(self.loss == Loss::Token, "{error:#}"),
         }
         Ok(())
@@ -342,7 +346,8 @@ fn signed_token(key: &KeyPair) -> String {
     let text = [json!({"alg": "ES256"}), claims]
         .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
         .join(".");
-    // The signature is a DER sequence of two integers; a JWT has them as 32 bytes each.
+    // Convert the signature to the JWT format. The signer returns a DER sequence of two integers,
+    // but a JWT needs the two integers concatenated, as 32 bytes each.
     let der = key.sign(text.as_bytes()).unwrap();
     let (r, rest) = der[4..].split_at(der[3].into());
     let fixed = [r, &rest[2..]].map(|number| [&[0; 32], number].concat().split_off(number.len()));

@@ -1,5 +1,6 @@
-//! The rows of the matrix: every HTTP route and Kafka API, with a sample request and the
-//! permissions that `docs/operations/access.md` requires.
+//! The operations that the authorization matrix tests, one per row. There is a row for every HTTP
+//! route and Kafka API, with a sample request and the permissions that `docs/operations/access.md`
+//! requires.
 
 use super::principals::{ALL, MANAGE, MONITOR, NONE, Need, PUBLISH, READ};
 use pubsub_core::kafka::Api;
@@ -15,8 +16,9 @@ const CONSUME: Need = Need::Grants(&[READ], READ);
 const SEE_OFFSETS: Need = Need::Either(ANY, &[READ, READ, READ, MONITOR]);
 const CHANGE_OFFSETS: Need = Need::Grants(&[READ, MANAGE], MANAGE);
 const IMPORT: Need = Need::Grants(&[MANAGE | PUBLISH], NONE);
-/// Grants for group patterns also cover transactional ids. A fixture's transactional id is the name
-/// of its group.
+/// Using a transactional id requires `publish` on a group of the same name, because grants for
+/// groups also cover transactional ids. These tests use the name of their group as the
+/// transactional id.
 const TRANSACT: Need = Need::Grants(&[NONE], PUBLISH);
 const PUBLISH_IN_TRANSACTION: Need = Need::Grants(&[PUBLISH], PUBLISH);
 const SEE_TRANSACTION: Need = Need::Either(&[NONE], ANY);
@@ -27,7 +29,8 @@ const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id
 const GRANT: &str =
     r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
-/// The Kafka APIs that modify a fixture even if its group has no member.
+/// The Kafka APIs that modify the test's topic or group, even when the request does not come from
+/// an existing group member.
 const WRITES: &[Api] = &[
     Api::Produce,
     Api::CreateTopics,
@@ -51,7 +54,8 @@ pub(super) enum Operation {
     Kafka(Api),
 }
 
-/// One operation of the matrix. Its strings may contain the placeholders of `Fixture::fill`.
+/// One operation that the authorization matrix tests. Its strings may contain placeholders such as
+/// `{topic}`, which `Fixture::fill` replaces.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) operation: Operation,
@@ -61,15 +65,17 @@ pub(super) struct Row {
     /// The method and path to send, instead of the route's own. `{via}` is replaced with the id of
     /// the broker that receives the request.
     pub(super) instead: Option<&'static str>,
-    /// A request that an administrator sends first, with its body.
+    /// A request that an administrator sends before the operation is tested. The pair holds the
+    /// method and path, and the request body.
     pub(super) preparation: Option<(&'static str, &'static str)>,
-    /// Whether a Kafka member first joins the group. The request then refers to that member.
+    /// Whether a Kafka consumer joins the group before the operation is tested. The tested request
+    /// then uses that member's id.
     pub(super) has_member: bool,
     /// Whether a transaction is first opened in the topic and the group. The request then refers to
     /// that transaction.
     pub(super) has_transaction: bool,
-    /// For an operation that returns a list: a name that must be in the list only if the principal
-    /// is authorized.
+    /// Set for an operation that returns a list. The list must contain this name if the principal
+    /// is authorized, and must not contain it otherwise.
     pub(super) lists: Option<&'static str>,
     /// The HTTP status or Kafka error code that an authorized request gets. `None` means 200 or 0,
     /// respectively.
@@ -268,8 +274,8 @@ fn cluster() -> Vec<Row> {
             admin("GET /admin/account-keys"),
             admin("DELETE /admin/rebalance"),
             admin("DELETE /admin/brokers/{broker}").instead("DELETE /admin/brokers/9"),
-            // These requests are invalid on purpose, because they would disturb the other rows if
-            // they succeeded.
+            // The following requests are deliberately invalid. If they succeeded, they would change
+            // the shared cluster and disturb the tests of other operations.
             admin("POST /admin/rebalance")
                 .instead("POST /admin/rebalance?timeout_ms=0")
                 .result(422),
@@ -295,7 +301,8 @@ fn kafka_apis() -> Vec<Row> {
     vec![
         kafka(Api::ApiVersions, Need::Nothing),
         kafka(Api::SaslHandshake, Need::Nothing),
-        // The request has an unknown token.
+        // The sample request has an unknown token, so the expected result is
+        // `SASL_AUTHENTICATION_FAILED` (58).
         kafka(Api::SaslAuthenticate, Need::Nothing).result(58),
         kafka(Api::InitProducerId, Need::Token),
         kafka(
@@ -315,7 +322,8 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::IncrementalAlterConfigs, MANAGE_TOPIC),
         kafka(Api::CreatePartitions, MANAGE_TOPIC),
         kafka(Api::DeleteRecords, MANAGE_TOPIC),
-        // The only replica is the leader already.
+        // The partition's only replica is already the leader, so the expected result is
+        // `ELECTION_NOT_NEEDED` (84).
         kafka(Api::ElectLeaders, MANAGE_TOPIC).result(84),
         kafka(Api::AlterPartitionReassignments, MANAGE_TOPIC),
         kafka(Api::ListPartitionReassignments, SEE_TOPIC),
@@ -338,7 +346,8 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::ConsumerGroupDescribe, SEE_OFFSETS)
             .with_member()
             .lists("{topic}"),
-        // The group has no member that uses the consumer protocol.
+        // The group has no member that uses Kafka's consumer protocol, so the expected result is
+        // `GROUP_ID_NOT_FOUND` (69).
         kafka(Api::ConsumerGroupDescribe, SEE_GROUP).result(69),
     ]
 }
@@ -420,7 +429,8 @@ impl Row {
         }
     }
 
-    /// Returns whether the row can share its fixture with others.
+    /// Returns whether the operation changes nothing, so that it can use the same topic and group
+    /// as other read-only operations.
     pub(super) fn is_read_only(&self) -> bool {
         let reads = match self.operation {
             Operation::Http(route) => {

@@ -1,5 +1,6 @@
-//! Runs every row as a member of a tenant. The member must be served for names with the tenant's
-//! prefix, and rejected for all others.
+//! Runs every operation of the authorization matrix as a member of a tenant. The member must be
+//! served for topics and groups whose names have the tenant's prefix, and rejected for all other
+//! names.
 
 use super::principals::{ALL, Principal};
 use super::rows::{Operation, Row, rows};
@@ -12,7 +13,7 @@ use pubsub_core::kafka::Api;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The permissions that membership implies.
+/// The permissions that a member of a tenant has on the tenant's topics and groups.
 const MEMBER: Principal = Principal::Team {
     topic: ALL,
     group: ALL,
@@ -31,7 +32,8 @@ async fn a_member_may_use_its_own_prefix_and_nothing_else() {
         world,
         callers: BTreeMap::new(),
     };
-    // Skip the rows about tenants, because they create another tenant inside the fixture's prefix.
+    // Skip the operations on `/admin/tenants`. They would create a second tenant whose prefix lies
+    // within the prefix of the tenant under test.
     let rows: Vec<_> = rows()
         .into_iter()
         .filter(|row| !row.name().contains("/admin/tenants"))
@@ -84,8 +86,9 @@ async fn check(
         before == after,
         "refused requests changed\n  {before}\nto\n  {after}"
     );
-    // Skip the rows that need no permission. They include the steps of a login, which an
-    // authenticated connection cannot repeat.
+    // Check that the member is served, except for operations that need no permission. Those
+    // operations include the steps of a login, which an already authenticated connection cannot
+    // repeat.
     if is_served && !row.need.is_met_by(Principal::Anonymous) {
         let outcome = send(&member, via, row, &fixture).await?;
         ensure!(
@@ -109,7 +112,8 @@ fn prefix(fixture: &Fixture) -> String {
     fixture.topic.trim_end_matches("topic").to_owned()
 }
 
-/// Creates a tenant, and returns its only member once every broker knows it.
+/// Creates a tenant, and waits until every broker knows the tenant. Returns a client that
+/// authenticates as the tenant's only member.
 async fn member_of(world: &World, prefix: &str) -> Result<Caller> {
     let name = world.unique("tenant");
     let tenant =

@@ -1,5 +1,5 @@
-//! The cluster with authentication, the roles of its brokers, and the topics and groups that
-//! requests refer to.
+//! The environment of the authorization tests: a cluster with authentication enabled, the roles of
+//! its brokers, and the topics and groups that the requests refer to.
 
 use crate::caller::{Caller, NO_BODY, items, until};
 use crate::issuer::Issuer;
@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// The value of the fixtures' records. It must never appear in the response to a rejected request.
+/// The value of the records in the test topics. It must never appear in the response to a rejected
+/// request.
 pub(super) const SECRET_VALUE: &str = "for-the-team-only";
 pub(super) const AUDIENCE: &str = "pubsub.test";
 
@@ -42,8 +43,8 @@ static CLUSTER: Shared = Shared::new(|| {
     }
 });
 
-/// The role of the broker that receives a request. Only the leader has a replica, so the other
-/// brokers must forward the request.
+/// The role of the broker that receives a request. Each test topic has a single replica, on the
+/// `Leader` broker, so the other brokers must forward requests for its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Controller,
@@ -62,7 +63,7 @@ pub(super) struct World {
     _cluster: Common,
 }
 
-/// A topic with two records, and a group that has committed the first.
+/// A topic with two records, and a consumer group that has committed the first record.
 #[derive(Clone)]
 pub(super) struct Fixture {
     prefix: String,
@@ -118,7 +119,7 @@ impl World {
             .with_token(Some(ISSUER.token("someone", &["staff", group])))
     }
 
-    /// Creates a topic whose only replica is on the broker with the role of leader.
+    /// Creates a topic whose only replica is on the broker that `Role::Leader` denotes.
     pub(super) async fn create_topic(&self, name: &str, compact: bool) -> Result<()> {
         let topic = json!({"name": name, "rf": 1, "owner_id": self.broker(Role::Leader), "compact": compact});
         self.admin
@@ -158,7 +159,8 @@ impl World {
             .admin
             .send_content(leader, &format!("POST /topics/{topic}/publish"), content)
             .await?;
-        // A retried publish gets 412.
+        // The publish is conditional, so status 412 means that it was retried after an earlier
+        // attempt had already stored the records.
         ensure!([200, 412].contains(&published.status), "{published}");
         self.admin
             .call(
@@ -178,8 +180,8 @@ impl World {
         })
     }
 
-    /// Returns all state that a request about a fixture could change, excluding state that changes
-    /// by itself.
+    /// Returns the broker state that a request about the fixture's topic or group could change.
+    /// Values that change without any request are left out, so that two snapshots can be compared.
     pub(super) async fn snapshot(&self, fixture: &Fixture) -> Result<Value> {
         let select = |list: &Value, fields: &[&str]| -> Vec<Vec<Value>> {
             items(list)
@@ -223,8 +225,9 @@ impl World {
 }
 
 impl Fixture {
-    /// Replaces the placeholders of a row. `{new}` is a topic that does not exist, and `{broker}`
-    /// has no replica.
+    /// Replaces the placeholders in `text` with this fixture's values. `{new}` becomes the name of
+    /// a topic that does not exist. `{broker}` becomes the id of a broker that has no replica of
+    /// the fixture's topic.
     pub(super) fn fill(&self, text: &str) -> String {
         let text = text
             .replace("{topic}", &self.topic)
@@ -293,7 +296,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Makes `caller` the group's Kafka member.
+    /// Joins the fixture's group as `caller`, with Kafka's classic protocol.
     pub(super) async fn join(&mut self, caller: &Caller, via: u32) -> Result<()> {
         self.join_with(Api::JoinGroup, caller, via).await
     }

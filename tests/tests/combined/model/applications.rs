@@ -1,4 +1,5 @@
-//! Deduplication, pending delayed records, key lookup, pausing, open jobs and redrive.
+//! The model test's operations for deduplication, pending delayed records, key lookup, pausing a
+//! queue, listing unfinished jobs, and redriving dead letters.
 
 use super::operation::Protocol;
 use super::record::{Headers, Key, Payload, Sample};
@@ -12,7 +13,8 @@ use pubsub_tests::http::Answer;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Longer than any run, so that no key expires and no scheduled record comes due.
+/// One hour, in milliseconds. It is longer than any run, so no idempotency key expires during a
+/// run, and no record with this delay becomes due.
 pub(super) const HOUR_MS: u64 = 3_600_000;
 
 /// A publish with an idempotency key.
@@ -20,10 +22,11 @@ pub(super) struct Keyed {
     key: String,
     partition: usize,
     body: Value,
-    /// The offset from the first response or, for a delayed publish, the id and due time.
+    /// The `offset`, `id` and `due_ms` fields of the first response. An immediate publish has an
+    /// offset, and a delayed publish has an id and a due time.
     first: [Value; 3],
     delay_ms: u64,
-    /// The number of restarts in the run before this publish.
+    /// The number of broker restarts in the run before this publish.
     restarts: usize,
 }
 
@@ -144,7 +147,8 @@ impl Run {
             return Ok(());
         };
         let operation = format!("DELETE /topics/{}/delayed/{id}", model.name);
-        // A retry after a lost response gets 404.
+        // Accept status 404 too. If the first attempt cancelled the record but its response was
+        // lost, the retry finds no such record.
         let response = self.caller.send(self.via, &operation, NO_BODY).await?;
         ensure!(
             response.json()["cancelled"] == 1 || response.status == 404,
@@ -220,7 +224,8 @@ impl Run {
         Ok(())
     }
 
-    /// Compares the list of open jobs, and the total lag, with the model.
+    /// Compares the broker's list of a queue's unfinished jobs, and the queue's total lag, with the
+    /// model.
     pub(super) async fn check_jobs(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
         let name = &model.name;
@@ -241,7 +246,9 @@ impl Run {
                     in_flight.push(position);
                 }
                 Some(Job::Waiting { .. }) => ensure!(found["state"] == "waiting", "{found}"),
-                // A job whose record was deleted may stay open until the next take.
+                // The model considers this job finished. The broker may still list it if its record
+                // was deleted, because the broker may drop such a job only at the next `/take`
+                // request.
                 _ => ensure!(
                     position.1 < model.partitions[position.0].start,
                     "{found} is not open"
@@ -296,8 +303,9 @@ impl Run {
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
-        // Commit any open transaction first. Otherwise the redriven copy would be stored behind it,
-        // where the test cannot read it.
+        // Commit any open transaction first. Otherwise the redriven record would be stored after
+        // the transaction's first record, and the test could not read it until the transaction
+        // ends.
         self.commit_if_open_in(topic, partition).await?;
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_compacted || is_skipped {
@@ -314,7 +322,8 @@ impl Run {
         }
         ensure!(response.status == 200, "{response}");
         self.topics[topic].queues[queue].redriven.insert(position);
-        // A dead letter that was written twice is redriven only once.
+        // The broker may have written more than one dead letter for the same failed job. Only the
+        // first redrive for that job stores a record.
         if self.topics[topic].queues[queue].redriven_jobs.insert(job) {
             let found = self.read_new(topic, partition).await?;
             ensure!(

@@ -49,8 +49,8 @@ impl Run {
         Ok(())
     }
 
-    /// Polls as the only member of the consumer group, which must continue after the committed
-    /// offsets.
+    /// Polls as the only member of the consumer group. Checks that the returned records start after
+    /// the group's committed offsets.
     pub(super) async fn poll(&self, topic: usize) -> Result<()> {
         let model = &self.topics[topic];
         let group = &self.group;
@@ -139,7 +139,8 @@ impl Run {
         Ok(())
     }
 
-    /// Joins as the only member, which must get every partition, commits, and leaves.
+    /// Joins the consumer group as its only member, commits an offset, and leaves. Checks that the
+    /// member is assigned every partition.
     pub(super) async fn join(
         &mut self,
         topic: usize,
@@ -164,7 +165,8 @@ impl Run {
             id,
             epoch: 0,
         };
-        // Retry on errors. A member that has lost its coordinator rejoins with the same id.
+        // Retry the join and the commit on errors. The member may lose its coordinator, and then
+        // rejoins with the same member id.
         let owned = until("a member joins and commits", async || {
             let owned = member.join(&commit, &all).await?;
             member.commit(&commit).await.map(|()| owned)
@@ -199,7 +201,7 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the request that commits the record at a position.
+    /// Builds the request that commits the record at the given partition and offset.
     pub(super) fn commit_request(
         &self,
         topic: usize,
@@ -245,7 +247,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the group cannot be deleted while it has members or pending offsets.
+    /// Checks that the group cannot be deleted. Call this while the group has members, or has
+    /// offsets that are pending in an open transaction.
     async fn refuses_deletion(&self) -> Result<()> {
         let code = self
             .kafka(Api::DeleteGroups, &self.request(0, 0))
@@ -258,8 +261,9 @@ impl Run {
         Ok(())
     }
 
-    /// Sends a deletion request for the group. A retried request may find the group already
-    /// deleted.
+    /// Sends a Kafka request that deletes the group or some of its offsets. Accepts
+    /// `GROUP_ID_NOT_FOUND` too, because a retry may find that the first attempt already deleted
+    /// the group.
     async fn delete_in_group(&self, api: Api, request: &Request) -> Result<()> {
         let code = self.kafka(api, request).await?.code;
         ensure!(
@@ -280,8 +284,8 @@ struct Member {
 }
 
 impl Member {
-    /// Joins the group and returns the member's partitions. With a client-side assignor, it assigns
-    /// `all` to itself.
+    /// Joins the group and returns the member's partitions. If the member uses a client-side
+    /// assignor, it assigns all partitions in `all` to itself.
     async fn join(
         &mut self,
         Request { group, topic, .. }: &Request,

@@ -44,8 +44,8 @@ impl Run {
                 && config["compact"] == *compact
                 && config["retention_ms"].is_null()
                 && (config["partitioner"] == "murmur2") == *murmur2
-                // Skip the size limit of dead-letter topics, because brokers set it to whatever the
-                // dead letters need.
+                // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set
+                // that limit themselves to fit the dead letters.
 && (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
                 && config["kafka_settings"]["segment.ms"].as_str() == segment_ms.as_deref()
         };
@@ -107,8 +107,9 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Deletes a topic in the cluster, but not in the model. The responses are not checked, because
-    /// a retry finds the topic already deleted.
+    /// Deletes a topic in the cluster, but not in the model. The response is not checked, because
+    /// the request may be retried, and the retry fails if the first attempt already deleted the
+    /// topic.
     async fn delete(&self, topic: usize, protocol: Protocol) -> Result<()> {
         let path = self.path(topic);
         match protocol {
@@ -155,8 +156,9 @@ impl Run {
     }
 
     pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
-        // Commit open transactions first. Jobs with the same key keep their order across partitions
-        // only if the older jobs are visible.
+        // Commit open transactions first. After a partition is added, a key may map to a different
+        // partition. The queue then keeps the jobs of that key in order only if the older jobs are
+        // already visible, and records in an open transaction are not.
         for partition in 0..self.topics[topic].partitions.len() {
             self.commit_if_open_in(topic, partition).await?;
         }
@@ -164,8 +166,9 @@ impl Run {
         match protocol {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
             Protocol::Kafka => {
-                // The broker rejects a request that does not increase the partition count. That
-                // happens on a retry, or when the topic is already at `PARTITIONS_MAX`.
+                // `INVALID_PARTITIONS` is also accepted. The broker returns it when the request
+                // does not increase the partition count, which happens on a retry, or when the
+                // topic already has `PARTITIONS_MAX` partitions.
                 let code = self
                     .kafka(Api::CreatePartitions, &self.request(topic, partitions))
                     .await?
@@ -193,8 +196,8 @@ impl Run {
         let partition = self.topics[topic].partition_for(&record, 0);
         self.commit_if_open_in(topic, partition).await?;
         let superseded = self.topics[topic].partitions[partition].records.len();
-        // The newest batch is never compacted, so publish two more records with the same key to get
-        // the first one removed.
+        // Publish three records with the same key, so that compaction removes the first. Two
+        // records would not be enough, because compaction never processes the newest batch.
         for protocol in [Protocol::Kafka, Protocol::Http, Protocol::Kafka] {
             self.publish(topic, protocol, vec![record.clone()], 0)
                 .await?;
@@ -230,9 +233,9 @@ impl Run {
 
     /// Lets retention remove every record.
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
-        // A retention check that starts under this setting may still be running during the next
-        // operation. The retention time is long enough that such a check does not delete that
-        // operation's records.
+        // Use a retention time of one second, not less. A retention check that starts with this
+        // setting may still be running when the next test operation publishes records. Those
+        // records must be too new for that check to delete.
         self.alter(
             topic,
             json!({"retention_ms": u64::try_from(scaled(Duration::from_secs(1)).as_millis())?}),
@@ -256,15 +259,17 @@ impl Run {
             .await?;
         self.alter(topic, json!({"retention_ms": null})).await?;
         for queue in 0..2 {
-            // A worker can still acknowledge a job whose record is gone.
+            // Acknowledge the jobs that are in flight. This must succeed even though retention has
+            // deleted their records.
             self.ack_all(topic, queue).await?;
             self.topics[topic].queues[queue].clear();
         }
         self.await_metadata(topic).await
     }
 
-    /// Deletes the records before a chosen one, preferring a record inside a batch. For every
-    /// fourth value of `pick`, deletes all records of a partition.
+    /// Deletes the oldest records of a partition, up to an offset that `pick` selects. Offsets in
+    /// the middle of a batch are preferred. For every fourth value of `pick`, deletes all records
+    /// of the partition.
     pub(super) async fn purge(
         &mut self,
         topic: usize,
@@ -366,8 +371,10 @@ impl Run {
     /// unchanged, except that jobs that were in flight are delivered again with the same attempt
     /// number.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        // Wait for the pending delayed record if its partition may end in transaction markers.
-        // Otherwise, whether those markers are restored would depend on when the record arrives.
+        // A delayed record may be pending for a partition that could end in transaction markers. If
+        // so, wait for the record to arrive before the backup. Whether the restore includes those
+        // markers depends on whether the record arrives before the backup, and the model could not
+        // predict that.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
             let model = &self.topics[*topic];
             let log = &self.topics[*topic].partitions[*partition];
@@ -401,7 +408,8 @@ impl Run {
         for topic in &existing {
             self.delete(*topic, Protocol::Http).await?;
         }
-        // A group with pending offsets cannot be deleted.
+        // Delete the queues' groups. Also delete the consumer group, unless the open transaction
+        // has pending offsets for it, because such a group cannot be deleted.
         let readers = self.transaction.offsets.is_empty().then_some(&self.group);
         for group in self.topics[0]
             .queues
@@ -441,8 +449,8 @@ impl Run {
 
     fn restored(&mut self, topic: usize) {
         let model = &mut self.topics[topic];
-        // A backup ends before the open transaction, even if other records were written after the
-        // transaction began.
+        // A backup of a partition ends before the first record of the open transaction. Later
+        // records are not restored, even if they do not belong to the transaction.
         for log in &mut model.partitions {
             let end = log.visible_end();
             log.records.truncate(end);
@@ -468,7 +476,7 @@ impl Run {
                 }
             }
         }
-        // A backup has no idempotency keys.
+        // A backup does not contain idempotency keys, so the restored topic has forgotten them.
         model.keyed.clear();
         let has_scheduled = !model.scheduled.is_empty();
         let has_redriven = model.queues.iter().any(|queue| !queue.redriven.is_empty());

@@ -1,7 +1,7 @@
-//! The operations, and the sequence that a seed generates.
+//! The operations of the model test, and the generation of a sequence of operations from a seed.
 //!
-//! Every operation is valid in every state, though it may do nothing. A failing sequence can
-//! therefore be shortened freely.
+//! Every operation is valid in every state, though it may do nothing. Any operations can therefore
+//! be removed from a failing sequence to shorten it.
 
 use super::record::{Headers, Key, Payload, Sample};
 use pubsub_tests::kafka::transactions::Version;
@@ -55,8 +55,11 @@ pub(super) struct Operation {
     pub(super) action: Action,
 }
 
-/// One step of a sequence. `queue` is one of the two groups that take jobs. `pick` is an index into
-/// the items that exist at that point, modulo their count.
+/// One step of a sequence.
+///
+/// A `queue` field selects one of the topic's two work queue groups. A `pick` field selects an
+/// item, such as a record or a partition. It is used as an index into the items that exist when the
+/// step runs, modulo their count.
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     Publish {
@@ -64,15 +67,15 @@ pub(super) enum Action {
         samples: Vec<Sample>,
         pick: usize,
     },
-    /// Publishes a delayed record without waiting for it, so that a restart, restore or topic
-    /// recreation can happen before it is due.
+    /// Publishes a delayed record, and does not wait for its delivery. A later step can then
+    /// restart a broker, restore a backup or recreate the topic before the record is due.
     Delay {
         sample: Sample,
         delay_ms: u64,
         pick: usize,
     },
-    /// Publishes with a new idempotency key. A delayed record stays pending for the rest of the
-    /// run.
+    /// Publishes a record with a new idempotency key. If `is_delayed` is set, the delay is so long
+    /// that the record stays pending for the rest of the run.
     PublishKeyed {
         sample: Sample,
         is_delayed: bool,
@@ -87,8 +90,8 @@ pub(super) enum Action {
     Redrive {
         queue: usize,
     },
-    /// Writes records, and possibly an offset, in the open transaction. If none is open, begins one
-    /// with this version of the protocol.
+    /// Writes records, and possibly a consumer offset, in the open transaction. If no transaction
+    /// is open, begins one with `version` of Kafka's transaction protocol.
     Transact {
         version: Version,
         samples: Vec<Sample>,
@@ -122,7 +125,8 @@ pub(super) enum Action {
         verdict: Verdict,
         pick: usize,
     },
-    /// Acknowledges with the receipts from before a redelivery, reset, recreation or restore.
+    /// Acknowledges jobs with expired receipts. A receipt expires when its job is redelivered, the
+    /// queue is reset, or the topic is recreated or restored.
     AckExpired {
         queue: usize,
     },
@@ -130,22 +134,23 @@ pub(super) enum Action {
         queue: usize,
         to_latest: bool,
     },
-    /// Publishes the newest dead letter with its headers to topic `to`. That is a redrive if `to`
-    /// is its source topic.
+    /// Publishes a copy of the newest dead letter, including its headers, to topic `to`. If the
+    /// dead letter originally came from topic `to`, the copy acts as a redrive.
     Republish {
         protocol: Protocol,
         to: usize,
     },
     Lag,
-    /// Sets or resets the record limit and one other setting, with IncrementalAlterConfigs or
-    /// AlterConfigs.
+    /// Sets or resets the topic's maximum record size and its `segment.ms` setting, with
+    /// IncrementalAlterConfigs or AlterConfigs.
     Configure {
         incremental: bool,
         allows_huge: bool,
         pick: usize,
     },
-    /// Turns compaction on. If a transaction protocol version is given, it also writes the newest
-    /// records of a key in an aborted transaction and in an open one.
+    /// Enables compaction. If a transaction protocol version is given, the step also writes two
+    /// newer records for an existing key. One is in a transaction that aborts, and the other is in
+    /// a transaction that stays open.
     Compact(Option<Version>),
     Trim,
     /// Deletes the oldest records of one partition with DeleteRecords, or over HTTP.
@@ -173,7 +178,8 @@ pub(super) enum Action {
     BackUpAndRestore,
 }
 
-/// The source of random choices, with the topic and queue that the current `Phrase` uses.
+/// The source of random choices for generating operations. It also holds the topic and the queue
+/// that the current run of related operations (a `Phrase`) acts on.
 struct Choices {
     rng: StdRng,
     topic: usize,
@@ -184,7 +190,7 @@ struct Choices {
 /// states in which features interact.
 type Phrase = fn(&mut Choices) -> Vec<Operation>;
 
-/// Each phrase with its weight.
+/// The generators of related operations, each with a weight that sets how often it is chosen.
 const PHRASES: &[(u32, Phrase)] = &[
     (16, |c| vec![c.publish()]),
     (6, |c| vec![c.read()]),
@@ -321,14 +327,16 @@ pub(super) fn sequence(seed: u64) -> Vec<Operation> {
     };
     let mut operations = Vec::new();
     while operations.len() < OPERATIONS_MIN {
-        // Favoring one topic and one queue makes more operations interact.
+        // Choose topic 0 and queue 0 twice as often as the others, so that more operations act on
+        // the same state and interact.
         (choices.topic, choices.queue) = (choices.one_of(&[0, 0, 1]), choices.one_of(&[0, 0, 1]));
         let (_, phrase) = PHRASES
             .choose_weighted(&mut choices.rng, |(weight, _)| *weight)
             .unwrap();
         operations.extend(phrase(&mut choices));
     }
-    // Quota checks change no state, so they can be inserted anywhere, even inside a phrase.
+    // Quota checks change no state, so they can be inserted anywhere, even in the middle of a run
+    // of related operations.
     for _ in 0..QUOTA_CHECKS {
         let check = choices.with(|c| Action::ExceedQuota {
             protocol: c.protocol(),

@@ -100,10 +100,11 @@ impl Run {
         let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else {
             return Ok(());
         };
-        // Two things depend on when compaction runs: whether a superseded record can be
-        // redelivered, and whether it still blocks the next record with its key (the coordinator
-        // may forget the key of a removed record). The model cannot predict either, so acknowledge
-        // such jobs as done.
+        // In a compacted topic, the model cannot always predict the effect of retrying a job,
+        // because the effect depends on when compaction runs. A superseded record may be removed
+        // before it is redelivered. The coordinator may then also forget the record's key, so that
+        // the record no longer blocks the next record with that key. Acknowledge such jobs as done
+        // instead.
         let model = &self.topics[topic];
         let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
             && verdict != Verdict::Dead;
@@ -117,8 +118,9 @@ impl Run {
         self.retake_if_compacted(topic).await
     }
 
-    /// If the topic is compacted, takes all jobs that are waiting for a retry, because the next
-    /// publish could supersede their records.
+    /// If the topic is compacted, takes all jobs that are waiting for a retry. Otherwise the next
+    /// publish could supersede their records, and the model could not predict whether those jobs
+    /// are delivered again.
     pub(super) async fn retake_if_compacted(&mut self, topic: usize) -> Result<()> {
         for queue in 0..2 {
             while self.topics[topic].compact && self.topics[topic].queues[queue].has_waiting() {
@@ -223,12 +225,14 @@ impl Run {
         Ok(())
     }
 
-    /// Acknowledges with expired receipts. An expired receipt must be rejected if its position is
-    /// in flight again. Otherwise it may count as a harmless duplicate.
+    /// Acknowledges jobs with expired receipts. The broker must reject an expired receipt if a job
+    /// at the same partition and offset is in flight again. Otherwise the broker may accept the
+    /// receipt as a harmless duplicate.
     pub(super) async fn ack_expired(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic].queues[queue];
         let state = |position| model.jobs.get(position);
-        // The last receipt of a job that waits for a retry is still valid.
+        // Leave out jobs that are waiting for a retry. The broker still accepts the latest receipt
+        // of such a job, so that receipt has not really expired.
         let expired = model
             .expired
             .iter()
@@ -305,8 +309,8 @@ impl Run {
         Ok(())
     }
 
-    /// Acknowledges every remaining job. A further take must not return any job that is unknown to
-    /// the model.
+    /// Takes and acknowledges jobs until the queue is empty. Fails if the broker delivers a job
+    /// that the model does not expect.
     pub(super) async fn drain(&mut self, topic: usize, queue: usize) -> Result<()> {
         loop {
             self.ack_all(topic, queue).await?;

@@ -44,10 +44,11 @@ pub(super) enum Payload {
     Zeros,
     Protobuf,
     Binary,
-    /// Valid UTF-8 that is too large for a batch once it is escaped.
+    /// A value of many zero bytes. It is valid UTF-8, but is too large for a batch once it is
+    /// escaped as a JSON string.
     ManyZeros,
     MaximumSize,
-    /// A JSON string above 4 MiB, for a topic with a raised limit.
+    /// A JSON string of more than 4 MiB. Only a topic with a raised `max_record_bytes` accepts it.
     Huge,
 }
 
@@ -144,7 +145,7 @@ impl Sample {
 /// The visibility of an offset to readers of committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Visibility {
-    /// A record outside a transaction, or a committed one.
+    /// A record that is not part of a transaction, or whose transaction has committed.
     Visible,
     /// A record of the open transaction.
     Open,
@@ -152,7 +153,7 @@ pub(super) enum Visibility {
     Hidden,
 }
 
-/// A record as both protocols must return it.
+/// A record as the broker must return it over HTTP and over the Kafka protocol.
 #[derive(Clone, Debug)]
 pub(super) struct Expected {
     pub(super) kafka: Record,
@@ -163,7 +164,7 @@ pub(super) struct Expected {
     pub(super) origin: Protocol,
     /// When the leader appended the record, or 0 until it is first read.
     pub(super) appended_ms: i64,
-    /// The record's position in the order of appends across all partitions.
+    /// The order in which the record was appended, counted across all partitions of its topic.
     pub(super) sequence: usize,
     /// Whether compaction may remove it.
     pub(super) removable: bool,
@@ -194,7 +195,8 @@ impl Expected {
         self.visibility == Visibility::Visible
     }
 
-    /// Sets the append time from a read record, unless it is already known.
+    /// Copies the append time from `found`, which is this record as a broker returned it. Does
+    /// nothing if the append time is already known.
     pub(super) fn learn_time(&mut self, found: &Value) {
         if self.appended_ms == 0 {
             self.appended_ms = found["ts_ms"].as_i64().unwrap_or(-1);
@@ -250,8 +252,8 @@ impl Expected {
         Self::new(kafka, http, Protocol::Http)
     }
 
-    /// Returns the record that results when a client reads this one and publishes it, both over
-    /// `protocol`.
+    /// Returns the record that is stored when a client reads this record over `protocol` and then
+    /// publishes it again over the same protocol.
     pub(super) fn over(&self, protocol: Protocol) -> Self {
         match protocol {
             Protocol::Http => Self::from_http(self.http.clone()),
@@ -262,7 +264,8 @@ impl Expected {
         }
     }
 
-    /// Returns a copy of the record whose dead-letter headers are replaced with `history`.
+    /// Returns the dead letter for this record. It is a copy in which the headers in `history`
+    /// replace any existing dead-letter headers.
     pub(super) fn dead_letter(&self, history: &[(&str, String)]) -> Self {
         let mut copy = Self::new(self.kafka.clone(), self.http.clone(), self.origin);
         let headers = copy.http["headers"].as_object_mut().unwrap();
@@ -321,8 +324,9 @@ impl Expected {
                 expected.to_string()
             );
         }
-        // The append time may be unknown (0). Compaction may have removed the record from the
-        // replica that was read first, while another replica still has it.
+        // Skip the comparison if the model does not know the append time (0). The model learns the
+        // time when it first reads the record, and compaction may already have removed the record
+        // from the replica that served that read.
         let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
         ensure!(
             is_timely,
@@ -343,7 +347,8 @@ impl Expected {
             timestamp_ms,
             ..self.kafka.clone()
         };
-        // The order of the dead-letter headers among themselves is not specified.
+        // Sort the dead-letter headers before comparing, because their order is not specified. All
+        // other headers keep their order.
         let [found, expected] = [found, expected].map(|mut record| {
             record
                 .headers

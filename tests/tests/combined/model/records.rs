@@ -17,8 +17,8 @@ impl Run {
         sample.record(&self.topics[0].name, &self.topics[0].queues[0].group)
     }
 
-    /// Publishes one batch to each partition that the records belong to. An idempotent producer
-    /// makes retries safe.
+    /// Publishes the records, with one batch for each partition that they belong to. Uses an
+    /// idempotent producer, so that a retry stores no duplicates.
     pub(super) async fn publish(
         &mut self,
         topic: usize,
@@ -68,8 +68,8 @@ impl Run {
         Ok(())
     }
 
-    /// Reads the newly visible records from a position on, and stores their append times in the
-    /// model.
+    /// Reads the newly visible records of a partition, starting at the position `from`. Stores
+    /// their append times in the model.
     pub(super) async fn read_first_time(&mut self, topic: usize, from: Position) -> Result<()> {
         let found = self
             .read_http(
@@ -134,7 +134,8 @@ impl Run {
         Ok(response.number.try_into()?)
     }
 
-    /// Adds a record to the model, with the append time from its first read.
+    /// Adds a record to the model. `found` is the record as the broker returned it, and provides
+    /// the position and the append time.
     pub(super) fn append(
         &mut self,
         topic: usize,
@@ -157,8 +158,9 @@ impl Run {
         Ok(())
     }
 
-    /// Waits for and returns the records that a broker has appended without a publish from the
-    /// test. There may be several, because a dead letter can be written more than once.
+    /// Waits until a broker has appended records by itself, such as dead letters or delayed
+    /// records, and returns those records. There may be several, because a dead letter can be
+    /// written more than once.
     pub(super) async fn read_new(&self, topic: usize, partition: usize) -> Result<Vec<Value>> {
         let known = self.topics[topic].partitions[partition].records.len();
         let end = until("a new record", async || {
@@ -194,8 +196,9 @@ impl Run {
     ) -> Result<()> {
         let record = self.sample(sample).over(Protocol::Http);
         let partition = self.topics[topic].partition_for(&record, pick);
-        // Commit any open transaction first. Otherwise the delayed record would be stored behind
-        // it, where the test cannot read it to count its copies.
+        // Commit any open transaction first. Otherwise the delayed record would be stored after the
+        // transaction's first record. The test could then not read the delayed record to check that
+        // it was stored only once.
         self.commit_if_open_in(topic, partition).await?;
         let name = &self.topics[topic].name;
         let operation =
@@ -236,8 +239,9 @@ impl Run {
             found.len()
         );
         for found in found {
-            // Allow 50 ms of tolerance, because a broker measures the delay on its monotonic clock
-            // and rounds both timestamps.
+            // The record must not be stored before it is due. Allow a tolerance of 50 ms, because
+            // the broker measures the delay on its monotonic clock, and rounds both the due time
+            // and the append time.
             let earliest_ms = record.appended_ms - 50;
             ensure!(
                 found["ts_ms"].as_i64() >= Some(earliest_ms),
@@ -321,8 +325,9 @@ impl Run {
         self.check_end(topic, (partition, from), &offsets).await
     }
 
-    /// Checks that a read reached the last visible record, and that no record follows it.
-    /// Compaction cannot have removed that record, because no newer one supersedes it.
+    /// Checks that a read reached the partition's last visible record, and returned nothing after
+    /// it. This holds for a compacted topic too, because compaction removes only records that a
+    /// newer record supersedes.
     async fn check_end(
         &self,
         topic: usize,
@@ -372,8 +377,9 @@ impl Run {
         Ok(offsets)
     }
 
-    /// Reads until offset `end` is reached. This may take retries, because a follower learns
-    /// slightly later than its leader that a record is committed.
+    /// Reads a partition over HTTP until offset `end` is reached. This may take several attempts,
+    /// because the read may be served by a follower, which learns that a record is committed
+    /// slightly later than the leader.
     pub(super) async fn read_http(
         &self,
         topic: usize,

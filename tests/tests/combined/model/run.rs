@@ -1,4 +1,4 @@
-//! One run of a sequence, with its own topics and groups.
+//! One run of a sequence of model test operations. Each run has its own topics and groups.
 
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::Expected;
@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(super) const TOPICS: usize = 2;
 pub(super) const ATTEMPTS_MAX: u64 = 2;
 
-/// The error that ends a run when the outcome of a `/take` is unknown. Jobs may then be in flight
-/// without the test having their receipts. It does not indicate a bug.
+/// The error that ends a run when the outcome of a `/take` request is unknown. The broker may then
+/// have reserved jobs whose receipts the test never got, so the model cannot continue. This error
+/// does not indicate a bug.
 #[derive(Debug)]
 pub(super) struct Undecided;
 
@@ -39,15 +40,16 @@ pub(super) struct Run {
     /// The topic, partition and record of a delayed publish that may not have arrived yet.
     pub(super) delayed: Option<(usize, usize, Expected)>,
     pub(super) transaction: Transaction,
-    /// Every receipt so far, with its topic and queue.
+    /// Every job receipt that the brokers have returned so far, with the index of its topic and of
+    /// its queue.
     pub(super) receipts: BTreeSet<(usize, usize, String)>,
     pub(super) restarts: usize,
     pub(super) reached: BTreeSet<&'static str>,
 }
 
 impl Run {
-    /// Runs all operations. Returns the feature combinations that were reached or, on failure, the
-    /// number of operations that ran and the error.
+    /// Runs all operations. On success, returns the feature combinations that the run covered. On
+    /// failure, returns the number of operations that ran, and the error.
     pub(super) async fn all(
         caller: &Caller,
         operations: &[Operation],
@@ -226,8 +228,9 @@ impl Run {
         }
     }
 
-    /// Returns a function that cycles through all brokers, starting with the operation's. Kafka
-    /// requests use it to find the leader.
+    /// Returns a function that yields the broker ids in rotation, starting with the broker of the
+    /// current operation. A Kafka request is retried on each broker in turn until it reaches the
+    /// leader.
     pub(super) fn brokers(&self) -> impl FnMut() -> u32 + use<> {
         let mut turn = self.via + 1;
         move || {

@@ -10,13 +10,13 @@ use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Reader;
 use pubsub_tests::kafka::batch::encode;
 
-/// The raised record limit.
+/// The value of `max_record_bytes` for a topic that accepts huge records.
 pub(super) const HUGE_BYTES_MAX: usize = 5 << 20;
 const MESSAGE_TOO_LARGE: i16 = 10;
 
 impl Run {
-    /// Changes a topic's settings. With an odd `pick` the request omits `segment.ms`, which
-    /// AlterConfigs then resets and IncrementalAlterConfigs keeps.
+    /// Changes a topic's settings. If `pick` is odd, the request omits `segment.ms`. AlterConfigs
+    /// must then reset that setting, and IncrementalAlterConfigs must keep its value.
     pub(super) async fn configure(
         &mut self,
         topic: usize,
@@ -51,7 +51,8 @@ impl Run {
                     .list(&settings, |to, (name, value)| {
                         to.string(name);
                         if incremental {
-                            // The operation: 0 sets, 1 deletes.
+                            // Write the operation code of IncrementalAlterConfigs: 0 sets the
+                            // value, and 1 deletes it.
                             to.i8(value.is_none().into());
                         }
                         to.nullable_string(value.as_deref());
@@ -72,9 +73,11 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Returns whether a batch exceeds the topic's size limit, and if so, checks that the broker
-    /// rejects it. If the topic uses `murmur2`, also checks that the broker rejects an HTTP publish
-    /// of a keyed record to a partition that the key does not hash to.
+    /// Returns whether a batch exceeds the topic's size limit. If it does, checks that the broker
+    /// rejects the batch.
+    ///
+    /// If the topic uses the `murmur2` partitioner, also publishes a keyed record over HTTP to a
+    /// partition that the key does not hash to, and checks that the broker rejects it.
     pub(super) async fn is_refused(
         &mut self,
         topic: usize,

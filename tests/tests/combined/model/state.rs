@@ -16,9 +16,9 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<Log>,
     pub(super) compact: bool,
     pub(super) murmur2: bool,
-    /// Whether its record limit is raised.
+    /// Whether the topic's `max_record_bytes` is raised above the default.
     pub(super) allows_huge: bool,
-    /// A Kafka setting that is stored but has no effect.
+    /// The Kafka setting `segment.ms`, which brokers store but do not use.
     pub(super) segment_ms: Option<String>,
     /// The consumer group's next offset in each partition, with its metadata.
     pub(super) commits: BTreeMap<usize, (usize, String)>,
@@ -43,10 +43,11 @@ pub(super) struct Queue {
     pub(super) group: String,
     /// The state of each job, by position. Records that are not listed have never been delivered.
     pub(super) jobs: BTreeMap<Position, Job>,
-    /// Receipts that must no longer have any effect.
+    /// Expired job receipts, with the position of each job. Acknowledging with one of these
+    /// receipts must have no effect.
     pub(super) expired: Vec<(Position, String)>,
-    /// The redriven positions in the dead-letter topic. `redriven_jobs` has the failed jobs that
-    /// they represent.
+    /// The positions of the dead letters that were redriven. Several dead letters can stem from the
+    /// same failed job, so `redriven_jobs` separately tracks which jobs were redriven.
     pub(super) redriven: BTreeSet<Position>,
     pub(super) redriven_jobs: BTreeSet<String>,
 }
@@ -94,7 +95,7 @@ impl Queue {
             .any(|job| matches!(job, Job::Waiting { .. }))
     }
 
-    /// Changes a job's state, which expires its receipt.
+    /// Changes a job's state. If the job was in flight, its receipt is recorded as expired.
     pub(super) fn set(&mut self, position: Position, job: Job) {
         if let Some(Job::InFlight { receipt, .. }) = self.jobs.insert(position, job) {
             self.expired.push((position, receipt));
@@ -114,15 +115,17 @@ impl Topic {
         &self.partitions[partition].records[offset]
     }
 
-    /// Returns the positions that are visible and have not been deleted.
+    /// Returns the partition and offset of every record that is visible to readers and has not been
+    /// deleted.
     pub(super) fn positions(&self) -> Vec<Position> {
         let logs = self.partitions.iter().enumerate();
         logs.flat_map(|(index, log)| log.visible().map(move |offset| (index, offset)))
             .collect()
     }
 
-    /// Returns the position of the record that a key lookup must return: the newest visible record
-    /// with that key, even if it comes after an open transaction.
+    /// Returns the position of the record that a key lookup must return, which is the newest
+    /// committed record with that key. Unlike a read, a key lookup also finds records that come
+    /// after the start of an open transaction.
     pub(super) fn newest(&self, key: Option<&[u8]>) -> Option<Position> {
         let logs = self.partitions.iter().enumerate();
         let all = logs.flat_map(|(index, log)| {
@@ -134,12 +137,14 @@ impl Topic {
         .max_by_key(|at| self.record(*at).sequence)
     }
 
-    /// Chooses a partition as a client would: by the key if there is one.
+    /// Chooses a partition for a record, as a client would. A record with a key is placed by its
+    /// key, and any other record is placed by `pick`.
     pub(super) fn partition_for(&self, record: &Expected, pick: usize) -> usize {
         let hash = match record.kafka.key.as_deref() {
             None => pick,
             Some(key) if !self.murmur2 => key.len(),
-            // The murmur2 hashes of the three keys, without their sign.
+            // The precomputed murmur2 hashes of the three keys that sample records use, with the
+            // sign bit cleared.
             Some(b"") => 275_646_681,
             Some(b"key") => 1_067_546_281,
             Some(_) => 1_945_074_367,
@@ -147,7 +152,8 @@ impl Topic {
         hash % self.partitions.len()
     }
 
-    /// Selects a position, if there is any.
+    /// Returns the position of the visible record that the index `pick` selects, modulo the number
+    /// of such records. Returns `None` if there are no visible records.
     pub(super) fn pick(&self, pick: usize) -> Option<Position> {
         let positions = self.positions();
         positions.get(pick % positions.len().max(1)).copied()
@@ -178,8 +184,8 @@ impl Topic {
         }
     }
 
-    /// Checks that `offsets` are consecutive offsets of a partition from `from` on, except for gaps
-    /// caused by compaction or transactions.
+    /// Checks that `offsets` lists the partition's offsets in order, starting at `from`. A gap is
+    /// allowed only where compaction or a transaction explains it.
     pub(super) fn check_order(&self, (partition, from): Position, offsets: &[usize]) -> Result<()> {
         let log = &self.partitions[partition];
         let mut next = from.max(log.start);
@@ -200,8 +206,9 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the jobs that a queue has not finished. A redriven record is a job only of the group
-    /// in which it failed.
+    /// Returns the jobs that a queue has not finished. A redriven record counts as a job only for
+    /// the group in which it originally failed, so the records that were redriven for another group
+    /// are excluded.
     pub(super) fn unfinished(&self, queue: usize) -> Vec<Position> {
         let Queue { group, jobs, .. } = &self.queues[queue];
         let is_foreign = |(topic, owner): (&str, &str)| topic == self.name && owner != group;
@@ -213,7 +220,8 @@ impl Topic {
         positions
     }
 
-    /// Returns the unfinished jobs that were published before this one with the same key.
+    /// Returns the unfinished jobs that have the same key as the job at `position` and were
+    /// published before it.
     fn predecessors(&self, queue: usize, position: Position) -> Vec<Position> {
         let job = self.record(position);
         let mut positions = self.unfinished(queue);
@@ -234,7 +242,7 @@ impl Topic {
             .any(|other| in_flight.contains(other))
     }
 
-    /// Returns whether the next take from this queue must return at least one job.
+    /// Returns whether the next `/take` request for this queue must return at least one job.
     pub(super) fn must_deliver(&self, queue: usize) -> bool {
         let in_flight = self.queues[queue].in_flight();
         self.unfinished(queue).into_iter().any(|position| {
@@ -285,8 +293,9 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the lower and upper bound of a queue's lag. Only the upper bound counts records that
-    /// the queue will skip when it reaches them, such as markers and compacted records.
+    /// Returns the lower and upper bound of the lag that a broker may report for a queue. The queue
+    /// skips some records when it reaches them, such as transaction markers and compacted records.
+    /// The upper bound includes those records, and the lower bound does not.
     pub(super) fn queue_lag(&self, queue: usize) -> (usize, usize) {
         let jobs = &self.queues[queue].jobs;
         let least = self
@@ -295,7 +304,8 @@ impl Topic {
             .filter(|position| !self.record(*position).removable);
         let greatest = self.partitions.iter().enumerate().map(|(partition, log)| {
             let is_open = |offset: &usize| jobs.get(&(partition, *offset)) != Some(&Job::Finished);
-            // Markers and aborted records count only while their partition has a job left.
+            // Transaction markers and aborted records count toward the lag only while their
+            // partition still has an unfinished job.
             let has_jobs = log.visible().any(|offset| is_open(&offset));
             (log.start..log.visible_end())
                 .filter(|offset| has_jobs && is_open(offset))

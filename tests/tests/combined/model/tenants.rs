@@ -1,5 +1,6 @@
-//! The tenant that owns a run's topics. Every operation is checked against the tenant's quotas,
-//! which are either just sufficient or very large.
+//! The tenant that owns a run's topics. The brokers therefore check every operation against the
+//! tenant's quotas. The partition quota is just large enough for a run, and the other quotas are
+//! too large to be reached.
 
 use super::lifecycle::{PARTITIONS_MAX, POLICY_VIOLATION};
 use super::operation::Protocol;
@@ -12,8 +13,8 @@ use serde_json::json;
 const UNREACHED: u64 = 1 << 40;
 
 impl Run {
-    /// Creates or replaces the tenant. If `partitions` is `None`, the quota is the most partitions
-    /// that a run can have.
+    /// Creates or replaces the tenant, with `partitions` as its partition quota. If `partitions` is
+    /// `None`, the quota is the maximum number of partitions that a run can create.
     pub(super) async fn set_tenant(&self, partitions: Option<usize>) -> Result<()> {
         let quotas = json!({
             "partitions": partitions.unwrap_or(self.topics.len() * PARTITIONS_MAX),

@@ -8,18 +8,19 @@ use anyhow::{Result, ensure};
 use pubsub_tests::kafka::transactions::{Commit, Transactor, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `INVALID_PRODUCER_EPOCH` and `PRODUCER_FENCED`.
+/// The Kafka error codes that a fenced producer gets: `INVALID_PRODUCER_EPOCH` and
+/// `PRODUCER_FENCED`.
 const FENCED: [i16; 2] = [47, 90];
 
-/// The producer, and the partitions and offsets in its open transaction. Partitions are pairs of
-/// topic and partition index.
+/// The transactional producer, with the partitions and consumer offsets in its open transaction. A
+/// partition is identified by its topic's index and its own index.
 #[derive(Default)]
 pub(super) struct Transaction {
     producer: Option<(Transactor, Version)>,
     is_open: bool,
     partitions: BTreeSet<(usize, usize)>,
-    /// The pending offsets of the consumer group in this transaction. An offset is omitted if a
-    /// commit outside the transaction has since replaced it.
+    /// The consumer group offsets that are pending in this transaction. An offset is removed from
+    /// this map when a later commit outside the transaction replaces it.
     pub(super) offsets: BTreeMap<(usize, usize), (usize, String)>,
 }
 
@@ -197,9 +198,9 @@ impl Run {
         }
     }
 
-    /// Commits the open transaction after `topics` were recreated. The commit must not affect the
-    /// new topics. The producer is then discarded, because its sequence numbers are no longer
-    /// valid.
+    /// Commits the open transaction after the topics in `topics` were deleted and recreated. The
+    /// commit must not affect the recreated topics. Afterwards the producer is discarded, because
+    /// its sequence numbers are no longer valid.
     pub(super) async fn commit_without(&mut self, topics: &[usize]) -> Result<()> {
         self.transaction
             .partitions

@@ -23,7 +23,8 @@ async fn no_request_at_any_broker_adds_partitions_beyond_the_quota() -> Result<(
             .call(Api::Metadata, 4, |to| to.i32(1).string(topic).i8(1))
             .await
     };
-    // A broker waits only briefly for an automatic creation, and expects its client to retry.
+    // Retry until the topic exists. A Metadata request creates the topic automatically, but the
+    // broker waits only briefly for the creation before it responds.
     until("the topic is created automatically", async || {
         ask_for(1, "full.automatic").await?;
         member.get(1, "/admin/topics/full.automatic").await

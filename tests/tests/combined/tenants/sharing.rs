@@ -14,8 +14,9 @@ use std::sync::Arc;
 
 const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 
-/// A topic of the tenant `NAME-a`, which the tenant `NAME-b` and the namespace `NAME-c` may use
-/// too.
+/// A topic that three clients share. It belongs to the tenant `NAME-a`. The tenant `NAME-b` may use
+/// it too, and so may the namespace `NAME-c`, which is not a tenant. `NAME` is the name passed to
+/// `Sharing::new`.
 struct Sharing {
     topic: String,
     admin: Caller,
@@ -45,7 +46,8 @@ impl Sharing {
         })
     }
 
-    /// Publishes sequence 0 under a fixed producer id, and returns the record's offset.
+    /// Publishes a record with sequence number 0, and returns its offset. Every caller uses the
+    /// same producer id.
     async fn publish(&self, caller: &Caller, via: u32, epoch: u16) -> Result<Value> {
         let content = caller
             .content(&json!({"value": 1}))
@@ -103,7 +105,8 @@ impl Sharing {
         caller.call(2, "POST /commit", &body).await.map(drop)
     }
 
-    /// Returns the offset at which a poll starts, which `/subscribe` must confirm.
+    /// Returns the offset at which a consumer's poll starts. Also checks that `/subscribe` reports
+    /// the same start offset.
     async fn start(&self, caller: &Caller, consumer: Option<&str>) -> Result<Value> {
         let named = consumer
             .map(|name| format!("&consumer_id={name}"))
@@ -125,8 +128,9 @@ impl Sharing {
 async fn the_same_producer_id_is_another_producer_in_each_tenant() -> Result<()> {
     let cluster = CLUSTER.get().await;
     let it = Sharing::new(&cluster, "producers").await?;
-    // Each caller has a lower epoch than the previous caller, so it would be fenced if they shared
-    // the producer id. The rounds after the first are retries.
+    // All callers send the same producer id, and each caller has a lower epoch than the previous
+    // caller. If the broker treated them as one producer, it would fence the later callers. The
+    // requests through the second and third broker are retries, and must return the same offsets.
     for via in cluster.ids() {
         for (caller, epoch, offset) in [(&it.b, 2, 0), (&it.plain, 1, 2), (&it.a, 0, 4)] {
             assert_eq!(it.publish(caller, via, epoch).await?, offset);
@@ -149,8 +153,9 @@ async fn the_same_idempotency_key_is_another_key_in_each_tenant() -> Result<()> 
     let cluster = CLUSTER.get().await;
     let it = Sharing::new(&cluster, "keys").await?;
     let publish = format!("POST /topics/{}/publish", it.topic);
-    // The values differ, so they would be rejected if the tenants shared the key. The later rounds
-    // are retries.
+    // All callers send the same idempotency key, each with a different value. If the tenants shared
+    // the key, the broker would reject the later callers. The requests through the second and third
+    // broker are retries, and must return the same offsets.
     for via in cluster.ids() {
         for (caller, offset) in [(&it.a, 0), (&it.b, 1), (&it.plain, 2)] {
             let content = caller
@@ -244,7 +249,8 @@ async fn a_tenant_can_neither_write_in_nor_fence_the_transaction_of_another() ->
             (0, 2)
         );
 
-        // A new connection continues the transaction.
+        // Switch the producer to a new connection. It must be able to continue its open transaction
+        // there.
         own.client = client(&it.a);
         assert_eq!(
             own.produce(&it.topic, 0, &[Record::of("second")]).await?,

@@ -76,8 +76,8 @@ async fn start_server() -> Namespace {
     namespace
 }
 
-/// Installs a release whose backup schedule is suspended, and has its operator create two empty
-/// topics and a queue.
+/// Installs a release whose backup schedule is suspended. Then creates two empty topics and a work
+/// queue through the release's operator.
 async fn install() -> Arc<Release> {
     let settings = format!(
         "crds.install=false,tls.enabled=true,backup.schedule=* * * * *,backup.suspend=true,backup.destination={URL},\
@@ -105,7 +105,8 @@ async fn install() -> Arc<Release> {
     release
 }
 
-/// Runs the CronJob's pod once with other arguments. Returns whether it succeeded, and its log.
+/// Runs a Job from the template of the backup CronJob, with the words in `line` as its arguments.
+/// Returns whether the Job succeeded, and its log.
 async fn job(namespace: &Namespace, line: &str) -> (bool, String) {
     let name = unique("run");
     let create = [
@@ -168,7 +169,7 @@ async fn take(release: &Release) -> Vec<Value> {
         .clone()
 }
 
-/// Lets the schedule run until the brokers report a success.
+/// Resumes the backup CronJob, and waits until the brokers report a successful backup.
 async fn scheduled_backup(release: &Release) {
     let suspend = async |on: bool| {
         let patch = json!({"spec": {"suspend": on}}).to_string();
@@ -202,8 +203,8 @@ async fn scheduled_backup(release: &Release) {
     .await;
 }
 
-/// Simulates two S3 failures. The server first rejects a backup after accepting a few of its
-/// objects, and is then stopped during another backup.
+/// Checks that backups fail during two kinds of S3 failure. In the first, the S3 server accepts a
+/// few objects of a backup and rejects the rest. In the second, the server is stopped.
 async fn outage(namespace: &Namespace, server: &Namespace) {
     let info = garage(server, vec!["bucket", "info", s3::BUCKET])
         .run()
@@ -269,7 +270,8 @@ async fn documented_restore(namespace: &Namespace) {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn groups_and_queues_continue_after_the_namespace_is_deleted_and_a_scheduled_backup_restored()
 {
-    // The shared release installs the CRDs.
+    // This test installs its own release. It needs the shared release only because that release
+    // installs the CRDs.
     let _held = release().await;
     let server = start_server().await;
     let old = install().await;
@@ -313,8 +315,8 @@ async fn groups_and_queues_continue_after_the_namespace_is_deleted_and_a_schedul
         "bytes of the first backup, and uploaded by the second",
         (first, uploaded),
     );
-    // Apart from new records, the second backup may upload only the small file that describes a
-    // topic's consumers.
+    // The second backup must be incremental. Apart from the new records, it may upload only the
+    // small file that describes a topic's consumers.
     assert!(
         uploaded > 0 && uploaded <= size - first + 1_000,
         "{uploaded} of {size} bytes after {first}"

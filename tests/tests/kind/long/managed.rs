@@ -1,4 +1,5 @@
-//! `broker.managed`: scaling by changing only the replica count.
+//! Tests of the chart's `broker.managed` mode, in which the operator scales the cluster and the
+//! user changes only the replica count.
 
 use super::PAUSE_MAX;
 use crate::{figure, judge, pods, release, topic};
@@ -19,7 +20,7 @@ pub(super) async fn set(release: &Release, setting: &str) {
     release.begin_upgrade(&["--set", setting]).await.unwrap();
 }
 
-/// Waits until an entry of the operator's status starts with a text.
+/// Waits until the entry `key` in the operator's status ConfigMap starts with `text`.
 pub(super) async fn reports(release: &Release, key: &str, text: &str) {
     eventually(&format!("{key} is {text}"), ROLL_DEADLINE, async || {
         let status = &release
@@ -105,7 +106,8 @@ async fn kill_operator_and_controller(release: &Release) {
     .unwrap();
 }
 
-/// Returns a topic that has a replica on a broker that will be removed.
+/// Creates topics until one of them has a replica on a newly added broker (id above 3), and returns
+/// that topic. The test later removes the added brokers.
 async fn topic_on_new_broker(release: &Arc<Release>) -> Topic {
     for _ in 0..8 {
         let topic = Topic::create(release, 1, "moved", "replication_factor=3").await;
@@ -184,8 +186,9 @@ async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and
             .await;
     }
 
-    // Kind's storage cannot expand volumes. The operator still replaces the StatefulSet on each
-    // change of the size.
+    // Change the volume size and change it back. The storage in a kind cluster cannot expand
+    // volumes, so the expansion is refused. The operator must still replace the StatefulSet after
+    // each change.
     set(release, "persistence.size=20Gi").await;
     reports(release, "volumes", "ExpansionRefused").await;
     reports(release, "readyBrokers", "3").await;

@@ -60,7 +60,8 @@ async fn an_empty_broker_rejoins_after_a_rollback_to_a_single_founder() {
     delete_first_pod(&release).await;
     topic.wait_isr(1, &ALL).await;
 
-    // Clear the status, so that the next status is known to come from the restarted operator.
+    // Restart the operator, and clear the `brokers` entry of its status. When the entry reappears,
+    // it must have been written by the restarted operator.
     let operator = namespace.call([
         "delete",
         "pod",

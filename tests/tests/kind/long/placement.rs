@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Installs only brokers and discovery. The first release owns the CRDs.
+/// The Helm arguments that install only the brokers and the discovery service. The CRDs are
+/// disabled, because the shared release already owns them.
 const BROKERS_ONLY: [&str; 2] = ["--set", "crds.install=false,operator.enabled=false"];
 
 async fn workers() -> Vec<Value> {
@@ -96,8 +97,8 @@ async fn brokers_read_their_zone_from_the_node_where_pods_are_not_told() {
             .await
     };
     label("topology.kubernetes.io/zone=north").await.unwrap();
-    // Set `PUBSUB_ZONE` to an empty string, which is the value that Kubernetes versions before 1.35
-    // supply.
+    // Set `PUBSUB_ZONE` to an empty string, to simulate Kubernetes before version 1.35. Those
+    // versions do not pass the node's zone to the pod, so the variable is empty there.
     let values = [
         "--set-json",
         r#"broker.zoneFromNode=true,broker.extraEnv=[{"name":"PUBSUB_ZONE","value":""}]"#,

@@ -1,5 +1,5 @@
-//! A real Prometheus scrapes a release, configured from the chart's ServiceMonitors and
-//! PrometheusRule.
+//! Tests in which a real Prometheus server scrapes a release. The server's configuration is
+//! generated from the chart's ServiceMonitors and PrometheusRule.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, release, topic};
 use anyhow::ensure;
@@ -26,7 +26,8 @@ const ABSENT_HERE: &[&str] = &[
     "pubsub_last_stable_offset",
 ];
 
-/// Kind's volumes are on this machine's disk, so this alert may fire legitimately.
+/// An alert that the test ignores. The volumes of a kind cluster are on the test machine's disk, so
+/// this alert fires whenever that disk is nearly full.
 const MACHINE_ALERT: &str = "PubsubVolumeNearlyFull";
 
 /// Defines the Prometheus Operator's CRDs, so that the API server can store ServiceMonitors and
@@ -223,9 +224,9 @@ fn expressions(rules: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns the series selectors of an expression, with two changes. They are adjusted to match the
-/// series of a healthy cluster, and they require every label that the expression groups or joins
-/// by.
+/// Returns the series selectors in a PromQL expression, with two changes. Each selector is adjusted
+/// so that it matches series that exist in a healthy cluster. Each selector also requires every
+/// label that the expression groups or joins by.
 fn selectors(expression: &str) -> Vec<String> {
     let lists = [" by (", " on ("]
         .into_iter()
@@ -319,7 +320,8 @@ async fn prometheus_finds_every_target_and_metric_and_raises_no_alert() {
     for expression in &expressions {
         query(&api, expression).await.unwrap();
     }
-    // Before the first scrape, alerts about absent series are pending.
+    // Wait until no alert is pending or firing. This takes a while, because the alerts about absent
+    // series are pending until Prometheus has completed its first scrape.
     eventually(
         "every rule is evaluated, and none is pending",
         DEADLINE,

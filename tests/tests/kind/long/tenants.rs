@@ -128,7 +128,8 @@ impl Team {
             .status)
     }
 
-    /// Waits until the team's pods get this status when they read a topic.
+    /// Waits until a request that reads `topic` with the token of the team's pods gets the HTTP
+    /// status `status`.
     async fn reads(&self, release: &Release, topic: &str, status: u16) {
         eventually(
             &format!("{} gets {status} for {topic}", self.namespace.name),

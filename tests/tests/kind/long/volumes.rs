@@ -40,7 +40,8 @@ async fn replacing_volumes_one_at_a_time_keeps_the_voting_majority() {
     let (_, topic) = topic(release, "replaced").await;
     let load = Load::start(release, &topic, 1, 1);
     load.progress(100).await;
-    // Replace a majority of the three voters, one at a time.
+    // Replace the volumes of two of the three voters, one at a time. The cluster must survive,
+    // although together these brokers are a majority.
     for id in [2, 1] {
         let began = Instant::now();
         replace_volume(release, id).await;

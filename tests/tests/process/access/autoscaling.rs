@@ -1,5 +1,5 @@
-//! Tests the KEDA sample by acting as KEDA's `metrics-api` scaler, with the sample's URL, token,
-//! grant and value location.
+//! Tests the KEDA autoscaling example in `examples/keda`. The test acts as KEDA's `metrics-api`
+//! scaler, and takes the URL, token, grant and `valueLocation` from the example's manifest.
 
 use super::*;
 use serde::Deserialize;

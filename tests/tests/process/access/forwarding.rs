@@ -1,5 +1,5 @@
-//! Grants hold on every broker, whichever one executes a request, and whatever headers a client
-//! sends.
+//! Tests that grants are enforced when brokers forward requests. The result must not depend on
+//! which broker executes a request, or on which headers the client sends.
 
 use super::{CLUSTER, ask_at, create, granted, root_json};
 use pubsub_tests::http::{Content, Http};

@@ -1,4 +1,5 @@
-//! Group requests need the group's grant and the topic's, in both protocols.
+//! Tests that a consumer group request needs a grant for both the group and the topic, over HTTP
+//! and over the Kafka protocol.
 
 use super::{CLUSTER, administrator, ask_at, create, granted, root_json};
 use pubsub_core::kafka::Api;
@@ -12,7 +13,8 @@ use std::time::Duration;
 const TOPIC_DENIED: i16 = 29;
 const GROUP_DENIED: i16 = 30;
 
-/// Creates a topic of two records, and a group of the same name that has committed the first.
+/// Creates a topic with two records, and a group of the same name that has committed the first
+/// record.
 async fn committed(cluster: &Cluster, name: &str) {
     create(cluster, name).await;
     let records = json!({"records": [{"value": 0}, {"value": 1}]});

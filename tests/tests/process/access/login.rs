@@ -139,7 +139,8 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
     )
     .await
     .expect(200);
-    // While the others are stopped, broker 3 cannot finish starting.
+    // Pause brokers 1 and 2. Broker 3 cannot finish starting without them, so the following
+    // requests reach a broker that is still starting.
     [1, 2].into_iter().for_each(|id| cluster.sigstop(id));
     cluster.start_broker(3);
     let address = cluster.place(3).kafka;
@@ -168,7 +169,8 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
         .await
         .unwrap();
     [1, 2].into_iter().for_each(|id| cluster.sigcont(id));
-    // Authentication either succeeds, or the connection is closed, which clients retry.
+    // The login that began during startup must not be rejected. The broker must either accept it or
+    // close the connection, because Kafka clients retry after a closed connection.
     if let (Ok(_), Ok(response)) = (early.receive().await, early.receive().await) {
         assert_eq!(Reader::new(&response, false).i16(), Ok(0));
     }
@@ -212,8 +214,8 @@ async fn the_session_cookie_stays_below_a_proxys_prefix_and_on_https() {
     }
 }
 
-/// The console's login routes are not in the OpenAPI description, so the tests that iterate over
-/// all operations do not cover them.
+/// Checks the web console's login routes separately. They are not in the OpenAPI description, so
+/// the tests that iterate over all operations do not cover them.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_consoles_routes_give_nothing_without_a_login() {
     let cluster = CLUSTER.get().await;

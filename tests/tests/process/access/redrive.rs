@@ -1,5 +1,5 @@
-//! Dead letters are listed and redriven only with the grants that reading and publishing them would
-//! need.
+//! Tests that listing dead letters needs the same grants as reading them, and that redriving dead
+//! letters needs the same grants as reading and publishing them.
 
 use super::{CLUSTER, ask_at, create, granted, root_json};
 use serde_json::json;

@@ -54,8 +54,8 @@ async fn send(cluster: &Cluster, via: u32, token: &str, operation: &str, body: &
         .unwrap()
 }
 
-/// Creates a grant for the topics and groups `shop*`, and returns its token once every broker knows
-/// it.
+/// Grants a service account the permissions in `allow` on the topics and groups that match `shop*`.
+/// Waits until every broker knows the grant, and returns a token for the account.
 async fn granted(cluster: &Cluster, account: &str, allow: &[&str]) -> String {
     call(
         cluster,
@@ -94,7 +94,7 @@ async fn run(
 }
 
 /// Creates a topic and fills it with every kind of state that a backup covers. Each partition has
-/// only one replica, so that most requests are forwarded.
+/// only one replica, so that a broker has to forward most requests to another broker.
 async fn fill(cluster: &Cluster, topic: &str) {
     call(
         cluster,

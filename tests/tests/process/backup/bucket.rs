@@ -265,8 +265,9 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 
     world.cluster = single_broker().await;
     let new = &world.cluster;
-    // Create a topic and a tenant as the operator would, and back up the new cluster. That backup
-    // must not be mistaken for the one to restore.
+    // Prepare the new cluster as after a reinstallation: create a topic and a tenant as the
+    // operator would, and take a backup. That backup is now the newest, but `restore` must not
+    // choose it instead of the old cluster's backup.
     world
         .create(json!({"name": "jobs", "owner": {"uid": "new"}, "max_record_bytes": 7000}))
         .await;

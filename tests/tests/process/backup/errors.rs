@@ -1,4 +1,5 @@
-//! Backups and restores that fail in part or are interrupted, and backups in the first format.
+//! Tests of backups and restores that partly fail or are interrupted, and of backups in the
+//! original (oldest) backup format.
 
 use super::{call, command, done, failed, output, pubsub, records, request};
 use anyhow::ensure;
@@ -29,8 +30,8 @@ fn batch(offset: u64, kind: ValueKind, value: &[u8]) -> Batch {
         .unwrap()
 }
 
-/// Writes a backup in the first format. Each topic has one partition, and retains records for a
-/// day.
+/// Writes a backup in the original (oldest) backup format. Each topic has one partition, and
+/// retains records for a day.
 fn write_backup(dir: &Path, topics: &[(&str, Vec<Batch>)]) {
     let topics = topics.iter().map(|(name, batches)| {
         let bytes: Vec<u8> = batches.iter().flat_map(|batch| batch.bytes().to_vec()).collect();
@@ -89,8 +90,9 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     );
     assert_eq!(records(&cluster, &foreign, 0).await[0]["value"], "mine");
 
-    // Wait until retention has run. A record that expires in a topic created after the restore
-    // proves that it has.
+    // Wait until the retention task has run at least once since the restore. To detect that,
+    // publish a record to a new topic with a short retention time, and wait until the record is
+    // deleted.
     let later = Topic::create(&cluster, 1, "later", "rf=3&retention_ms=2000").await;
     later.publish(1, "expires").await;
     eventually("retention has run", WAIT_MAX, async || {
@@ -189,7 +191,8 @@ async fn a_backup_that_failed_for_one_topic_saves_the_others_and_resumes() {
         )
         .await,
     );
-    // Simulate an interruption, and put a directory in place of the first topic's file.
+    // Edit the manifest so that the backup appears to have been interrupted. Replace the first
+    // topic's file with a directory, so that the resumed backup fails for that topic.
     let blocked = dir
         .path()
         .join(manifest["topics"][0]["logs"][0]["file"].as_str().unwrap());
@@ -223,7 +226,8 @@ async fn a_dead_letter_topic_that_is_created_during_a_backup_is_saved() {
     topic.publish(1, "fails").await;
     let dir = TempDir::new().unwrap();
     let backup = ["backup", dir.path().to_str().unwrap(), "-q", "-o", "json"];
-    // Simulate an interruption between listing the topics and saving the progress.
+    // Edit the manifest to simulate a backup that was interrupted after it had listed the topics,
+    // but before it had saved the consumers' progress.
     let mut manifest = done(&pubsub(&cluster, &backup).await);
     (manifest["finished"], manifest["state_saved"]) = (Value::Null, json!(false));
     manifest["topics"][0]["logs"] = json!([]);

@@ -27,7 +27,8 @@ async fn cluster() -> Arc<Cluster> {
     )
 }
 
-/// Backs a cluster up, and restores it twice into a new one: the second run must change nothing.
+/// Backs up a cluster, restores the backup into a new cluster, and returns the new cluster. The
+/// restore runs twice, because repeating it must change nothing.
 async fn copy(source: &Cluster) -> Arc<Cluster> {
     let dir = TempDir::new().unwrap();
     let saved = dir.path().to_str().unwrap();
@@ -126,8 +127,9 @@ async fn fill_mixed(cluster: &Arc<Cluster>) {
     ];
     for index in 0..3 {
         let query = format!("?partition={index}");
-        // Send one batch first, because a cluster's first Kafka batch raises the feature level and
-        // may be stored in converted form.
+        // Send a preliminary Kafka batch. The first Kafka batch that a cluster receives raises the
+        // cluster's feature level, and may itself still be converted to the older storage format.
+        // The later batches are then stored in Kafka's format.
         produce(cluster, "mixed", index, &kafka[..1]).await;
         let json = json!({"key": "k", "headers": {"b": 1, "a": "x"}, "value": {"n": [index]}});
         topic
@@ -384,7 +386,8 @@ async fn delayed_records_are_published_once_and_when_they_were_due() {
     delay(0, 3_600_000, "in an hour").await;
     let listed = call(&source, "GET /topics/timed/delayed", Value::Null).await;
     let pending = listed["records"].as_array().unwrap().last().unwrap();
-    // These come due throughout the backup.
+    // Publish 600 delayed records whose due times are spread over three seconds, so that records
+    // are being delivered while the backup runs.
     call(
         &source,
         "POST /admin/topics?wait=ready",

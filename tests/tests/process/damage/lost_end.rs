@@ -1,4 +1,5 @@
-//! A flipped bit in a write-ahead log makes SQLite drop all later commits, without an error.
+//! Tests in which a bit is flipped in a broker's SQLite write-ahead log. SQLite then discards all
+//! commits after that position, without reporting an error.
 
 use super::{TIMEOUT, elect};
 use anyhow::ensure;

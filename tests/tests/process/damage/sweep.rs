@@ -1,5 +1,5 @@
-//! Seeded corruption of one broker in a cluster that uses every kind of stored state. `make damage`
-//! runs all seeds.
+//! Corrupts one broker's files at random places that a seed selects, in a cluster that uses every
+//! kind of stored state. `make damage` runs all seeds.
 
 use super::inflict::{self, FileDamage};
 use super::{FAST_SCRUBBER, TIMEOUT, await_metric, elect, orders, start, supervise, verify};
@@ -77,7 +77,8 @@ async fn run(seed: usize) {
         await_scrubbed(&cluster, victim).await;
         workload.elect(victim).await;
         assert_eq!(workload.observe(victim).await, expected);
-        // Restart the broker, because its in-memory state may have hidden the corruption so far.
+        // Restart the broker, so that it must read its state from disk. Until now, the broker may
+        // have served that state from memory without reading the corrupt data.
         cluster.restart(victim);
     }
     workload.elect(victim).await;
@@ -114,13 +115,15 @@ fn damage(data: &Path, older: &Path, rng: &mut StdRng) -> String {
     format!("{file}: {how:?}")
 }
 
-/// Waits for a whole pass of the scrubber that begins after this call.
+/// Waits until a broker's scrubber, the background task that verifies stored data, has completed a
+/// full pass that began after this call.
 async fn await_scrubbed(cluster: &Cluster, id: u32) {
     let mut lowest = u64::MAX;
     eventually("the scrubber has read everything", TIMEOUT, async || {
         supervise(cluster, id);
         let passes = super::metric(cluster, id, "scrub_passes_total").await?;
-        // Count from the lowest value seen, because a restart resets the counter.
+        // Wait for the pass counter to rise by two, because the current pass may have begun before
+        // this call. Count from the lowest value seen, because a broker restart resets the counter.
         lowest = lowest.min(passes);
         ensure!(passes >= lowest + 2, "{passes} passes");
         Ok(())
@@ -130,12 +133,12 @@ async fn await_scrubbed(cluster: &Cluster, id: u32) {
 
 struct Workload {
     cluster: Arc<Cluster>,
-    /// Has size retention, a group, an idempotent producer, an idempotency key and a delayed
-    /// record.
+    /// A topic with a `retention_bytes` limit. It is used with a consumer group, an idempotent
+    /// producer, an idempotency key and a delayed record.
     orders: Topic,
     /// A compacted topic.
     prices: Topic,
-    /// Has committed, aborted and open transactions.
+    /// A topic with committed, aborted and open transactions.
     payments: Topic,
     jobs: Topic,
 }
@@ -241,8 +244,8 @@ impl Workload {
         }
     }
 
-    /// Returns the state that clients see. It retries only on errors, so a wrong result is never
-    /// hidden by a retry.
+    /// Returns the state that clients see through broker `via`. The requests are retried only if
+    /// they fail, so a retry never hides a successful response with wrong data.
     async fn observe(&self, via: u32) -> Vec<Value> {
         eventually("the broker serves", TIMEOUT, async || {
             supervise(&self.cluster, via);
@@ -255,7 +258,9 @@ impl Workload {
         let http = Http::new();
         let mut seen = Vec::new();
 
-        // Both records are stored the first time, and deduplicated afterwards.
+        // Publish one record as an idempotent producer and one with an idempotency key. The first
+        // call of this function stores the two records. Later calls must be deduplicated, and
+        // return the same offsets.
         let once = || Content::json(r#"{"value": "once"}"#);
         let numbered = once()
             .with("Producer-Id", "00000000-0000-4000-8000-000000000007")

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 const STORAGE_KEY: &str = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=";
 
-/// Returns whether a broker's database has the hash of a key in plaintext.
+/// Returns whether a broker's database files contain the hash of the idempotency key `key` in
+/// unencrypted form.
 async fn has_plain_hash(cluster: &Cluster, id: u32, topic: &Topic, key: &str) -> bool {
     let url = format!("{}/admin/topics/{}", cluster.url(id), topic.name);
     let topic: TopicId =
@@ -49,7 +50,8 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
     let leader = topic.leader().await;
     assert!(has_plain_hash(&cluster, leader, &topic, "first").await);
 
-    // The leader dies while publishes are in flight. Each publish is sent twice.
+    // Kill the leader while publishes are in flight. Two concurrent senders publish each record,
+    // with the same idempotency key.
     let producer = Client::new(&cluster.urls()).unwrap().producer(&topic.name);
     let publishes = (0..16_u32).map(async |sender| {
         for number in (0..10).map(|round| round * 8 + sender / 2) {
@@ -70,8 +72,9 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
         (first.clone(), true)
     );
 
-    // Restart with encryption. The former leader must learn the newer idempotency keys from its
-    // successor, and all brokers must read the keys back from their encrypted volumes.
+    // Enable encryption for the following broker restarts. The former leader must replicate the
+    // idempotency keys that it missed from the new leader. All brokers must then be able to read
+    // the keys back from their encrypted volumes.
     for id in cluster.ids() {
         cluster.set_environment(id, &[("PUBSUB_STORAGE_KEY", STORAGE_KEY)]);
     }
@@ -105,7 +108,9 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
 }
 
 async fn repeat_completes_a_request_that_failed_in_one_partition(cluster: &Arc<Cluster>) {
-    // Only the partitions without a replica on the stopped broker accept records.
+    // Require both replicas of each partition to be in sync. After broker 3 is stopped below, only
+    // the partitions without a replica on broker 3 accept records, so the request is stored only in
+    // part.
     let topic = Topic::create(
         cluster,
         1,

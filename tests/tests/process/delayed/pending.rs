@@ -1,4 +1,5 @@
-//! Due times, counting, listing and cancelling, and delivery while brokers are killed.
+//! Tests of pending delayed records: their due times, how they are counted, listed and cancelled,
+//! and their delivery while brokers are killed.
 
 use super::{WAIT_MAX, all, value, wall_ms};
 use anyhow::ensure;
@@ -119,8 +120,8 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
         cluster.wait_broker_ready(id).await;
     }
     await_count(topic, 1, 1).await;
-    // Count records by the leaders' high watermarks. Reading one replica could miss a duplicate
-    // that has just been committed.
+    // Count the delivered records by adding up the leaders' high watermarks. Reading the records
+    // from a single replica could miss a duplicate that was committed a moment ago.
     let ends = eventually("the partitions' ends are known", WAIT_MAX, async || {
         let url = format!("{}/admin/topics/{}?ends=true", cluster.url(1), topic.name);
         let described = Http::new().get(&url).await?.json();

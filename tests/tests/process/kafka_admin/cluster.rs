@@ -41,7 +41,7 @@ async fn describe(
     .await
 }
 
-/// Returns the error code, and the entries that allow writing.
+/// Sends DescribeAcls. Returns the error code, and the ACL entries that allow the write operation.
 async fn writers(connection: &mut Connection) -> (i16, Vec<String>) {
     call(
         connection,

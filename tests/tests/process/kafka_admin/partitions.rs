@@ -13,7 +13,8 @@ const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// A topic, its new number of partitions, and the replicas of the added ones.
+/// One topic in a CreatePartitions request: its name, its new number of partitions, and optionally
+/// the replicas of each added partition.
 type Increase<'a> = (&'a str, i32, Option<&'a [&'a [i32]]>);
 
 fn numbers<'a>(to: &'a mut Writer, numbers: &[i32]) -> &'a mut Writer {
@@ -69,7 +70,8 @@ async fn reassign(
     .await
 }
 
-/// Writes these partitions of a topic, or the null that stands for all partitions.
+/// Writes the request field that selects partitions. If `partitions` is `None`, writes a null list,
+/// which selects all partitions.
 fn selection<'a>(to: &'a mut Writer, partitions: Option<(&str, &[i32])>) -> &'a mut Writer {
     match partitions {
         Some((topic, indices)) => one_topic(to, topic, indices, |to, index| _ = to.i32(*index)),
@@ -77,7 +79,8 @@ fn selection<'a>(to: &'a mut Writer, partitions: Option<(&str, &[i32])>) -> &'a 
     }
 }
 
-/// Returns the full, adding and removing replica lists of each partition that is being reassigned.
+/// Returns three lists of broker ids for each partition that is being reassigned: all replicas, the
+/// replicas being added, and the replicas being removed.
 async fn moves(
     connection: &mut Connection,
     partitions: Option<(&str, &[i32])>,
@@ -258,7 +261,8 @@ async fn moves_are_listed_and_cancelled_by_partition_and_leaders_are_elected_whi
         [ELIGIBLE_LEADERS_NOT_AVAILABLE; 2]
     );
 
-    // Without a leader, these moves cannot finish.
+    // Start two reassignments. The partitions have no leader, so the reassignments cannot finish,
+    // and the test can list and cancel them.
     assert_eq!(
         reassign(&mut kafka, name, &[(0, Some(&[1])), (1, Some(&[2]))]).await,
         [0, 0]
@@ -282,7 +286,8 @@ async fn the_preferred_replica_leads_after_its_election() {
         reassign(&mut kafka, &topic.name, &[(0, Some(&[2, 3, 1]))]).await,
         [0]
     );
-    // The controller may have balanced the leaders first.
+    // Accept `ELECTION_NOT_NEEDED` too, because the controller's automatic balancing may already
+    // have made the preferred replica the leader.
     let codes = elect(&mut kafka, PREFERRED, Some((&topic.name, &[0]))).await;
     assert!(codes == [0] || codes == [ELECTION_NOT_NEEDED], "{codes:?}");
     assert_eq!(described(&topic, 3).await.unwrap()[0]["leader"], 2);

@@ -34,8 +34,8 @@ async fn delete(
     .await
 }
 
-/// Returns the offsets of the records that a broker returns from the start of the log, as whole
-/// batches.
+/// Reads whole batches from the start of a log through broker `via`, and returns the offsets of the
+/// records in those batches.
 async fn offsets_in_batches(topic: &Topic, via: u32, path: &str) -> Vec<u64> {
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
     let response = Http::new()
@@ -211,8 +211,8 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
     let topic = create(&cluster, &[1, 2, 3], "rf=3&owner_id=1").await;
     topic.publish_many(1, (0..6).map(Value::from)).await;
     let mut kafka = Connection::open(outside).await.unwrap();
-    // Delete records now, because the first deletion raises the feature level, and the level cannot
-    // rise once a broker is down.
+    // Delete a record while all brokers are up. The first DeleteRecords request raises the
+    // cluster's feature level, which is not possible after broker 3 is killed below.
     assert_eq!(delete(&mut kafka, &topic.name, &[(0, 1)]).await, [(0, 1)]);
     cluster.kill9(3);
     topic.wait_isr(2, &[1, 2]).await;
@@ -221,7 +221,8 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
 
     cluster.kill9(1);
     cluster.kill9(2);
-    // After broker 1 is wiped, only its follower, broker 2, knows of the deletion.
+    // Wipe broker 1, the former leader. Broker 3 was down during the second deletion, so broker 2
+    // is now the only broker that knows of that deletion.
     cluster.wipe(1);
     cluster.start_broker(1);
     cluster.start_broker(2);

@@ -1,4 +1,5 @@
-//! Kills, outages, corrupt objects, and pruning during a backup.
+//! Tests of S3 backups under faults: killed processes, S3 outages, corrupt objects, and pruning
+//! while a backup is running.
 
 use super::{WAIT_MAX, World, call, done, failed, output};
 use anyhow::ensure;
@@ -10,8 +11,8 @@ use pubsub_tests::quotas::{settings, token_of};
 use pubsub_tests::s3::{Gate, KEY_ID, SECRET_KEY, Then};
 use serde_json::{Value, json};
 
-/// Returns a `World` with a backup of six partitions, and that backup's id and size. Each partition
-/// has received one more record since the backup.
+/// Starts a cluster and an S3 server, and backs up a topic with six partitions. Then publishes one
+/// more record to each partition. Returns the environment, and the backup's id and size.
 async fn world() -> (World, String, u64) {
     let world = World::start().await;
     world
@@ -95,8 +96,9 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
         Ok(())
     })
     .await;
-    // After this full backup, the first backup's chunks are needed only by the slow backup that is
-    // still running.
+    // Take a full backup, which does not reuse the chunks of the first backup. Only the slow
+    // backup, which is still running, then depends on those chunks, and pruning must keep them for
+    // it.
     let full = world.run("backup URL --full").await["id"]
         .as_str()
         .unwrap()
@@ -134,7 +136,7 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
         .contains("the only backup")
     );
     world.assert_restores("orders", 6).await;
-    // A backup of selected topics does not replace a backup of all topics.
+    // A newer backup of only some topics must not cause the backup of all topics to be pruned.
     world.run("backup URL --topic orders --keep 1ms").await;
     assert_eq!(world.ids().await[0], full);
 }
@@ -221,8 +223,9 @@ async fn credentials_come_from_a_profile_and_wrong_settings_are_reported() {
         command
             .env_remove("AWS_ACCESS_KEY_ID")
             .env_remove("AWS_SECRET_ACCESS_KEY");
-        // Point the instance metadata endpoint at the test's own server, because the client would
-        // query that endpoint if it ignored the profile.
+        // If the S3 client ignored the profile, it would request credentials from the cloud's
+        // instance metadata endpoint. Point that endpoint at the test's own server, so that no such
+        // request leaves the test.
         command.env(
             "AWS_METADATA_ENDPOINT",
             format!("http://{}", world.server.address),

@@ -135,8 +135,8 @@ async fn records_that_an_unclean_election_replaced_are_replaced_in_the_backup() 
     assert_eq!(world.back_up().await.1, RECORD);
     cluster.kill9(2);
     cluster.restart(3);
-    // Wait until the partition has no leader, because an unclean election changes only such
-    // partitions.
+    // Wait until the partition has no leader. The unclean election below has no effect on a
+    // partition that still has a leader.
     wait_for(None, json!([2])).await;
     let elect = "topic elect orders --partition 0 --broker-id 3 --unclean --yes-lose-records";
     eventually("broker 3 is elected", WAIT_MAX, async || {
@@ -169,7 +169,8 @@ async fn more_records_and_delayed_records_than_fit_in_a_chunk_or_in_the_spool_co
     for index in 0..10 {
         publish(String::new(), index).await;
     }
-    // Each record is due earlier than the previously published one.
+    // Give each delayed record a shorter delay than the previous one, so that the records are due
+    // in the reverse of their publish order.
     for index in 0..28 {
         publish(format!("?delay_ms={}", (100 - index) * 3_600_000), index).await;
     }
