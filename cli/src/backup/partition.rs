@@ -16,7 +16,7 @@ use pubsub_core::wire::error::ProblemCode;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Saving a partition fails after this many read requests that make no progress.
+/// Saving a partition fails after this many consecutive read requests that make no progress.
 const STALLED_MAX: u32 = 60;
 /// Pause after a read request that made no progress.
 const STALLED_PAUSE: Duration = Duration::from_millis(500);
