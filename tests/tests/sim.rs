@@ -1,8 +1,8 @@
-//! Whole clusters in the seeded simulator: random fault mixes, reproducibility, and one seed on
-//! demand.
+//! Runs whole clusters in the seeded simulator. The tests inject random sequences of faults (fault
+//! mixes), check that runs are reproducible, and can repeat a single seed on demand.
 //!
-//! `SIM_SEEDS` sets the number of seeds for the mixes, `SIM_SEED` the first seed, and
-//! `SIM_SCENARIO` the scenario of `one_seed`.
+//! `SIM_SEEDS` sets the number of seeds for the fault mixes, and `SIM_SEED` sets the first seed.
+//! `SIM_SCENARIO` selects the scenario for the test `one_seed`.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 #[path = "sim/mutants.rs"]
@@ -14,7 +14,8 @@ use pubsub_tests::sim::scenarios::{MIXES, named};
 use pubsub_tests::sim::{Report, Scenario, run, run_verbose, run_with, search};
 use std::time::Instant;
 
-/// The total number of seeds over all mixes, unless `SIM_SEEDS` is set.
+/// The default number of seeds, which is divided among all random fault scenarios. `SIM_SEEDS`
+/// overrides it.
 const SEEDS: u64 = 1_000;
 
 fn setting(name: &str) -> Option<u64> {
@@ -24,17 +25,18 @@ fn setting(name: &str) -> Option<u64> {
     })
 }
 
-/// Runs one mix with its share of all seeds, and prints statistics and timing.
+/// Runs one random fault scenario, and prints statistics and timing. The total number of seeds is
+/// divided among all such scenarios.
 ///
-/// A scenario selected with `SIM_SCENARIO` gets all seeds. If `SIM_SEED` is set without
-/// `SIM_SEEDS`, only that seed runs.
+/// If `SIM_SCENARIO` selects a scenario, that scenario gets all of the seeds. If `SIM_SEED` is set
+/// and `SIM_SEEDS` is not, only that one seed runs.
 fn survives(mix: &Scenario) {
     let only = std::env::var("SIM_SCENARIO").ok();
     if only.as_ref().is_some_and(|name| name != mix.name) {
         return;
     }
-    // Mixes with transactions get a third as many seeds, because each seed takes three times as
-    // long.
+    // Scenarios with transactions get a third as many seeds as the other scenarios, because each of
+    // their runs takes three times as long.
     let cost = if mix.name.starts_with("transaction") {
         3
     } else {
@@ -170,9 +172,10 @@ fn a_failing_schedule_is_shrunk_to_the_faults_that_it_takes() {
     assert!(shrunk.to_string().contains("FAULTS="), "{shrunk}");
 }
 
-/// Repeats one run, or the first seeds of a mix. To reproduce a failure, set `SIM_SEED`,
-/// `SIM_SCENARIO` and `SIM_FAULTS` to the values in its report. `SIM_WITHOUT` names a rule to
-/// disable.
+/// Repeats a single simulation run. To reproduce a failure, set `SIM_SEED`, `SIM_SCENARIO` and
+/// `SIM_FAULTS` to the values in the failure's report. `SIM_WITHOUT` names a protocol rule to
+/// disable. To run the first seeds of a scenario instead, set `SIM_SCENARIO` and `SIM_SEEDS`, and
+/// leave `SIM_SEED` unset.
 #[test]
 fn one_seed() {
     let asked = std::env::var("SIM_SCENARIO").ok();

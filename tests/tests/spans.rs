@@ -43,7 +43,8 @@ async fn start() -> (Common, Client, String) {
     (cluster, client, topic.name)
 }
 
-/// Starts a span of the application, in a trace that has a `tracestate`.
+/// Starts a span that represents the calling application's own work. The span belongs to a remote
+/// trace that has a `tracestate` header.
 fn request() -> Context {
     let headers = [("traceparent", FOREIGN), ("tracestate", "shop=1")];
     let headers: HashMap<String, String> = headers
@@ -74,8 +75,8 @@ fn headers(taken: &TakenRecord) -> HashMap<String, String> {
     serde_json::from_str(taken.record.headers.get()).unwrap()
 }
 
-/// Runs a worker for `calls` handler calls. Returns, for each call, the record and the trace
-/// context that was current after an await point.
+/// Runs a worker until its handler has been called `calls` times. For each call, returns the
+/// record, and the trace context that the handler saw after it had awaited a future.
 async fn work(
     client: &Client,
     topic: &str,

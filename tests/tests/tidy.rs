@@ -1,5 +1,5 @@
-//! Checks that reviewers would otherwise do by hand: file names, dependency directions between
-//! crates, and the accuracy of documents.
+//! Automated checks of conventions that reviewers would otherwise verify by hand: file names, the
+//! direction of dependencies between crates, and the accuracy of documents.
 #![allow(clippy::unwrap_used)]
 
 #[path = "tidy/layers.rs"]
@@ -102,7 +102,8 @@ fn file_names_say_what_is_inside() {
 
 #[test]
 fn every_channel_has_a_bound() {
-    // The strings are concatenated, so that this file does not match itself.
+    // Each forbidden string is built from two parts. Otherwise the search would find the string in
+    // this source file.
     let refused = [
         ["unbounded", "_channel"].concat(),
         ["mpsc::", "channel()"].concat(),

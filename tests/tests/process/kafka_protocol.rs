@@ -58,7 +58,8 @@ async fn exchange<T>(
     Ok(decoded)
 }
 
-/// Writes a list of one topic with its partition 0.
+/// Writes a Kafka request's topic list, with one topic and its partition 0. `fields` writes the
+/// fields that follow the partition index.
 fn write_partition<'a>(
     to: &'a mut Writer,
     topic: &str,
@@ -124,8 +125,9 @@ async fn produce_at(kafka: &mut Connection, topic: &Topic, timestamps: &[i64]) {
     );
 }
 
-/// Starts a cluster, and returns it with a topic and the external port of a broker that has no
-/// replica of that topic.
+/// Starts a cluster and creates a topic with one replica. Enables `PUBSUB_KAFKA_OUTSIDE_PORT` on a
+/// broker that does not hold that replica. Returns the cluster, the topic and the address of that
+/// port.
 async fn with_external_port() -> (Arc<Cluster>, Topic, SocketAddr) {
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let topic = Topic::create(&cluster, 1, "external", "rf=1").await;

@@ -91,7 +91,7 @@ impl Configs {
     }
 }
 
-/// The admin requests of one connection, each in its newest version.
+/// A Kafka connection for admin requests. It sends each request in the newest API version.
 struct Admin(Connection);
 
 impl Admin {
@@ -232,8 +232,8 @@ fn read_result(from: &mut Reader<'_>) -> Result<i16, Malformed> {
         .0)
 }
 
-/// Reads a flexible-version response that has exactly one result, and checks that no bytes are left
-/// over.
+/// Parses a Kafka response in the flexible format (with tagged fields) that has exactly one result.
+/// Returns that result, and checks that no bytes are left over.
 fn only<T>(response: &[u8], mut read: impl FnMut(&mut Reader<'_>) -> Result<T, Malformed>) -> T {
     let mut from = Reader::new(response, true);
     let _throttle_ms = from.i32().unwrap();

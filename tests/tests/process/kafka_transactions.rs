@@ -1,4 +1,4 @@
-//! Transactions of Kafka producers, in both versions of the protocol.
+//! Tests of Kafka transactions, with version 1 and version 2 of Kafka's transaction protocol.
 
 mod admin;
 mod faults;
@@ -269,8 +269,8 @@ async fn a_producer_can_change_to_version_2_between_transactions() {
     let (name, mut producer) = start(&cluster, Version::One).await;
     write(&mut producer, &name, 0, "one").await;
     producer.commit().await.unwrap();
-    // Switch to version 2 and request a new epoch, as the Java client does when it detects that the
-    // brokers support that version.
+    // Switch to version 2 of the transaction protocol and request a new producer epoch. The Java
+    // client does the same when it detects that the brokers support version 2.
     producer.version = Version::Two;
     assert_eq!(producer.start(900_000).await.unwrap(), 0);
     write(&mut producer, &name, 0, "two").await;

@@ -28,7 +28,8 @@ async fn exported(cluster: &Cluster, group: &str) -> anyhow::Result<Vec<String>>
 async fn deleted_records_are_no_lag_and_one_broker_exports_the_rest() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let group = unique("group");
-    // With one replica, two of the three brokers have to query its offsets remotely.
+    // Give the topic only one replica. Two of the three brokers must then query another broker for
+    // the topic's offsets to compute the lag.
     let topic = Topic::create(&cluster, 1, "lag", "rf=1&retention_ms=1000").await;
     topic.publish_many(1, (0..5).map(Value::from)).await;
     topic.commit(1, &group, "gone", 0).await.unwrap();

@@ -1,5 +1,5 @@
-//! Planned leader changes under load. No publish fails during a restart, the return of leadership,
-//! or an election.
+//! Tests of planned leader changes under load. No publish may fail while a broker restarts, while
+//! leadership moves back to that broker, or during a requested election.
 
 use anyhow::ensure;
 use pubsub_core::kafka::Code;
@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PARTITIONS: i32 = 300;
-/// Each request spans many partitions, so that every batch of leader changes overlaps with
-/// publishes in flight.
+/// The number of records in one publish request. The records are spread over many partitions, so
+/// that whenever some partitions change their leader, a publish to one of them is in flight.
 const RECORDS_PER_REQUEST: u64 = 30;
 const DEADLINE: Duration = Duration::from_secs(240);
 
@@ -112,8 +112,9 @@ async fn await_balance(cluster: &Cluster, topic: &Topic) {
     .await;
 }
 
-/// Publishes to local and remote leaders, without a producer id or retries. Returns the number of
-/// records.
+/// Publishes over HTTP through broker `via` until `stop` is signaled, and returns the number of
+/// published records. That broker leads only some of the target partitions. Requests have no
+/// producer id and are not retried, so any error fails the test.
 async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut published = 0;
     while !stop.stopped() {
@@ -128,9 +129,9 @@ async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
     published
 }
 
-/// Publishes to all partitions at one broker, and returns the number of accepted records. The only
-/// permitted error is "not leader", which stores nothing and redirects a Kafka client to the
-/// leader.
+/// Sends Kafka produce requests for all partitions to broker `via`, and returns the number of
+/// accepted records. The only permitted error is "not leader". That error means that nothing was
+/// stored, and a real Kafka client would resend the records to the leader.
 async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut connection = Connection::open(cluster.place(via).kafka).await.unwrap();
     let batch = encode(&[Record::of("value")], None);

@@ -82,8 +82,8 @@ async fn value(topic: &Topic, via: u32, key: &str) -> Value {
     value
 }
 
-/// Waits until the clock has advanced, so that the next publish is newer than all before it, in any
-/// partition.
+/// Waits until the clock has advanced by a few milliseconds. The next record then gets a later
+/// timestamp than all earlier records, even those in other partitions.
 async fn await_later_time() {
     let began = Instant::now();
     eventually("the clock advances", TIMEOUT, async || {
@@ -309,8 +309,8 @@ async fn a_new_leader_answers_and_a_partition_without_a_leader_fails_the_lookup(
     for via in [2, 3] {
         assert_eq!(value(&replicated, via, "a").await, "new");
     }
-    // The lookup must fail although the key's partition has a leader, because an offline partition
-    // could hold a newer record.
+    // The lookup must fail, although the partition that holds the key still has a leader. Another
+    // partition of the topic is offline, and could hold a newer record with the same key.
     Http::new()
         .get(&spread.url(2, "keys/a"))
         .await

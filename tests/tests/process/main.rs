@@ -1,5 +1,5 @@
-//! The tests that start real processes. They form one test binary, because each binary is compiled
-//! and linked separately.
+//! The tests that start real processes. They are combined into one test binary to shorten the
+//! build, because every test binary has to be compiled and linked separately.
 #![allow(clippy::unwrap_used)]
 
 mod access;

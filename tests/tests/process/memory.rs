@@ -17,19 +17,21 @@ use std::sync::Arc;
 
 /// The broker with the only replica of every partition.
 const HOLDER: u32 = 1;
-/// A broker without replicas, which reads from the holder.
+/// A broker without replicas, which forwards reads to the broker `HOLDER`.
 const RELAY: u32 = 2;
 
 /// Two brokers, and a topic on the first.
 struct Setup {
     cluster: Arc<Cluster>,
     topic: Topic,
-    /// The holder's and the relay's Kafka ports for clients that can reach only one address.
+    /// The addresses of `PUBSUB_KAFKA_OUTSIDE_PORT` on the brokers `HOLDER` and `RELAY`. That port
+    /// serves Kafka clients that can reach only one address of the cluster.
     outside: [SocketAddr; 2],
 }
 
 impl Setup {
-    /// Fills each partition with batches of `records` JSON strings of `value_bytes`.
+    /// Starts the brokers, and fills each partition with `batches` batches. Each batch has
+    /// `records` records, whose values are JSON strings of `value_bytes` bytes.
     async fn new(partitions: u32, batches: usize, records: usize, value_bytes: usize) -> Self {
         let outside = [ports::free(), ports::free()];
         let settings = Settings {
@@ -87,7 +89,8 @@ impl Setup {
     }
 }
 
-/// Sends a Fetch of all partitions, from one offset each.
+/// Sends a Fetch request for all partitions of a topic. `offsets` holds the start offset for each
+/// partition.
 async fn send_fetch(kafka: &mut Connection, topic: &str, offsets: &[i64], bytes_max: i32) {
     let sent = kafka.send(Api::Fetch, 4, |to| {
         to.i32(-1).i32(500).i32(1).i32(bytes_max).i8(0);

@@ -32,8 +32,8 @@ async fn missed(cluster: &Cluster, topic: &Topic, rounds: u32) -> Vec<String> {
     missed
 }
 
-/// The topics run concurrently, because followers learn of commits later when the brokers are
-/// busier.
+/// The test uses four topics concurrently to keep the brokers busy. Followers then learn of commits
+/// later, which makes a stale read more likely.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_record_is_in_the_next_read_through_any_broker() {
     let cluster = CLUSTER.get().await;
@@ -57,8 +57,8 @@ async fn a_follower_serves_a_read_while_its_leader_is_silent() {
     topic.settle().await;
     let leader = topic.leader().await;
     let follower = cluster.others(leader)[0];
-    // Pause both other brokers. Without a majority no new leader can be elected, so the follower
-    // must respond without hearing from a leader.
+    // Pause the leader and the other follower. The remaining follower has no majority, so no new
+    // leader can be elected. It must serve the read without any response from a leader.
     cluster
         .others(follower)
         .into_iter()

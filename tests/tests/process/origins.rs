@@ -1,4 +1,5 @@
-//! Requests from web pages, which differ from those of other clients only in their headers.
+//! Tests of cross-origin protection. The tests imitate requests from web pages by setting the
+//! headers that a browser would send.
 
 use pubsub_tests::cluster::topic::unique;
 use pubsub_tests::cluster::{Cluster, Settings};
@@ -24,7 +25,8 @@ async fn a_page_from_elsewhere_changes_nothing() {
         ..Settings::default()
     })
     .await;
-    // All brokers but one forward the request to the controller.
+    // Test every broker. The controller handles the request itself, and the other brokers would
+    // forward it to the controller.
     for id in cluster.ids() {
         let name = unique("page");
         let own = cluster.url(id);
@@ -33,7 +35,8 @@ async fn a_page_from_elsewhere_changes_nothing() {
             &[("origin", evil)][..],
             &[("origin", evil), ("x-pubsub-forwarded", "2")],
             &[("origin", own.as_str()), ("sec-fetch-site", "cross-site")],
-            // DNS rebinding: an attacker's name that resolves to this machine.
+            // Simulate DNS rebinding, in which the attacker's host name resolves to the broker's
+            // address. The browser then considers the request to be same-origin.
             &[
                 ("origin", evil),
                 ("host", "evil.example:8081"),
@@ -75,8 +78,8 @@ async fn a_page_from_elsewhere_changes_nothing() {
         .expect_problem(403, "FOREIGN_ORIGIN");
 }
 
-/// Returns the response's `Access-Control-Allow-Origin`, which is the origin that a browser would
-/// allow to read the response.
+/// Sends a `GET` request, and returns the response's `Access-Control-Allow-Origin` header. A
+/// browser lets only pages from that origin read the response.
 async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
     let content = headers
         .iter()
@@ -90,8 +93,8 @@ async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
         .map(|origin| origin.to_str().unwrap().to_owned())
 }
 
-/// A page served by one broker must be able to call the others, because the console switches to
-/// another broker when its own is down.
+/// A web page that one broker served must be able to call the other brokers. The web console needs
+/// this, because it switches to another broker when the broker that served it is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() {
     let cluster = Cluster::ready(Settings::default()).await;
@@ -103,8 +106,9 @@ async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() 
         shown_to(&leader, &own).await.as_deref(),
         Some(page.as_str())
     );
-    // These must be rejected: a page from another program on this machine, the broker's address
-    // with another scheme, and a foreign host name that resolves to the broker.
+    // Three kinds of request must be rejected. The first comes from a page that another program on
+    // this machine serves. The second has the broker's address as its origin, but with another
+    // scheme. The third uses a foreign host name that resolves to the broker.
     let secure = page.replace("http:", "https:");
     for (origin, host) in [
         ("http://127.0.0.1:9", None),

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a cluster, a topic with one record, its leader, and the controller, which is another
-/// broker.
+/// Starts a cluster and creates a topic with one record. Returns the cluster, the topic, the id of
+/// the topic's leader, and the id of the controller. The leader and the controller are different
+/// brokers.
 async fn start(settings: Settings) -> (Arc<Cluster>, Topic, u32, u32) {
     let cluster = Arc::new(Cluster::ready(settings).await);
     let controller = cluster.controller().await.0;
@@ -114,7 +115,8 @@ async fn a_controller_whose_syncs_hang_stops_claiming_the_role_and_sends_adminis
     let url = cluster.url(hung);
 
     cluster.hang_syncs(hung);
-    // This metadata change needs a disk sync, so it blocks the hung broker's control plane.
+    // Request a metadata change from the controller, whose disk syncs now hang. The controller must
+    // sync the change, so its control plane blocks.
     let create = format!("{url}/admin/topics?name=late&rf=2&timeout_ms=1000");
     assert_ne!(http.post(&create).await.unwrap().status / 100, 2);
     await_faults(
@@ -162,8 +164,8 @@ async fn a_broker_whose_syncs_hang_exits_without_the_shutdown_watchdog() {
     let (cluster, topic, hung, controller) = start(Settings::with_sync_faults()).await;
 
     cluster.hang_syncs(hung);
-    // The hung broker has to sync the metadata change that shrinks the ISR, which blocks its
-    // control plane too.
+    // Wait until the broker with the hung disk has been removed from the ISR. That broker must sync
+    // this metadata change to its own disk, so its control plane is then blocked too.
     topic.wait_isr(controller, &cluster.others(hung)).await;
     let status = cluster.sigterm_within(hung, TIMEOUT).await.unwrap();
 

@@ -1,5 +1,5 @@
-//! Tenants' quotas in both protocols. The rates are so low that a tenant over its quota stays
-//! throttled for the whole test, until the quota is raised.
+//! Tests of tenant quotas, over HTTP and the Kafka protocol. The rate quotas in these tests are
+//! very low, so a tenant that exceeds one stays throttled until the test raises the quota.
 
 mod rates;
 mod redrive;

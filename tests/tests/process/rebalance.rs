@@ -39,7 +39,8 @@ async fn even(admin: &Admin, count: usize) -> RebalancePlan {
     eventually("replicas and leaders are even", DEADLINE, look).await
 }
 
-/// Waits until none of the voters shows the address of broker `id` any more.
+/// Waits until none of the brokers 1 to 3 mentions the address of broker `id` in its status
+/// responses.
 async fn assert_unknown(cluster: &Cluster, id: u32) {
     for via in 1..=3 {
         let look = || async {

@@ -1,5 +1,6 @@
-//! Records that pass between the Kafka protocol and HTTP, on real brokers. Acknowledged records
-//! must be stored, stored records must be readable, and copies must be exact.
+//! Tests of records that are published over one protocol (Kafka or HTTP) and read over the other,
+//! on real brokers. Acknowledged records must be stored, and stored records must be readable.
+//! Copies of records, such as dead letters, must be exact.
 
 mod copies;
 mod expansion;
@@ -59,7 +60,7 @@ async fn kafka_records(cluster: &Cluster, topic: &Topic) -> Vec<Record> {
     fetched.into_iter().map(|fetched| fetched.record).collect()
 }
 
-/// Returns the first `count` records as a broker writes them in JSON pages.
+/// Reads the first `count` records of a topic over HTTP, and returns them in their JSON form.
 async fn json_records(topic: &Topic, via: u32, count: usize) -> Vec<Value> {
     let mut all = Vec::new();
     while all.len() < count {

@@ -109,8 +109,8 @@ impl Queue {
         self.call("POST /ack", ack).await;
     }
 
-    /// Dead-letters the next `count` jobs, waits until they are written, and returns all dead
-    /// letters that are not redriven.
+    /// Takes the next `count` jobs, reports them as permanently failed, and waits until their dead
+    /// letters are written. Returns all of the queue's dead letters that have not been redriven.
     async fn fail(&self, count: usize) -> Vec<DeadLetter> {
         let before = self.list(false, 1_000).await.len();
         self.report("dead", &self.take(count).await).await;
@@ -177,7 +177,8 @@ impl Queue {
         Topic::named(&self.cluster, &name)
     }
 
-    /// Writes dead letters directly, which is faster than failing that many jobs.
+    /// Publishes dead letters for the jobs at `offsets` directly to the dead-letter topic `to`.
+    /// This is faster than taking and failing each job.
     async fn write_letters(&self, to: &Topic, offsets: Range<u64>, partitions: u64) {
         let letters: Vec<Value> = offsets
             .map(|offset| self.letter(offset % partitions, offset))
@@ -326,7 +327,7 @@ async fn dead_letters_return_once_and_only_to_their_group() {
         ((0, 4, 0), 0)
     );
 
-    // A job that fails again has a new dead letter.
+    // If a redriven job fails again, it gets a new dead letter, which can be redriven in turn.
     assert_eq!(queue.fail(1).await[0].value.get(), letters[1].value.get());
     assert_eq!(queue.redrive().await, (1, 4, 0));
     let mut returned = values(&queue.take(4).await);
@@ -428,7 +429,8 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     );
 }
 
-/// Redrives many dead letters request by request, while new ones arrive.
+/// Redrives `count` dead letters, which takes several requests. New dead letters are written
+/// between the requests.
 async fn redrive_many(count: u64) {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
@@ -455,8 +457,9 @@ async fn redrive_many(count: u64) {
         "{redriven} redriven, {late} written meanwhile"
     );
     assert_eq!(queue.list(false, 1_000).await.len() as u64, late);
-    // Redriving the late dead letters takes only one request, although the total number of dead
-    // letters exceeds what one request may read.
+    // One more request must be enough to redrive the dead letters that were written in the
+    // meantime. This requires skipping the dead letters that are already redriven, because one
+    // request may not read that many records.
     let again = queue.call(&route, json!({"topic": queue.topic.name})).await;
     assert_eq!(
         (

@@ -1,5 +1,5 @@
-//! Replaced volumes, full disks and shared nodes: what health, readiness and the `cluster` commands
-//! report and allow.
+//! Tests with replaced volumes, full disks, and brokers that share a node. They check what the
+//! health and readiness endpoints report, and what the `pubsub cluster` commands report and allow.
 
 use anyhow::{Context, ensure};
 use pubsub_tests::cluster::await_condition::eventually;
@@ -60,8 +60,8 @@ fn replace_volume(cluster: &Cluster, id: u32) {
     cluster.start_broker(id);
 }
 
-/// Returns a cluster and a topic with 100 records. The first broker has a new volume, and has just
-/// replicated the records to it.
+/// Starts a cluster with a topic of 100 records, and replaces broker 1's volume with an empty one.
+/// Returns the cluster and the topic as soon as broker 1 has replicated the records again.
 async fn refilled() -> (Arc<Cluster>, Topic) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "kept", "rf=3").await;
@@ -108,7 +108,8 @@ async fn readiness_health_and_stopping_wait_until_a_refilled_broker_votes() {
     );
     let unready = get(&cluster, 1, "/readyz").await.unwrap_err().to_string();
     assert!(unready.contains("waiting to vote again"), "{unready}");
-    // The rest of the test only waits, so other tests may run.
+    // Let other tests run concurrently from here on. The rest of this test only waits, so it no
+    // longer needs the machine to itself.
     drop(turn);
 
     eventually("broker 1 is ready", 3 * DEADLINE, async || {
@@ -144,7 +145,8 @@ async fn two_replaced_volumes_are_recovered_by_the_printed_command_or_the_route(
                 .context(plan)
         })
         .await;
-        // Retry, because for a few seconds gossip still shows broker 2 with its old volume.
+        // Retry the recovery request. It is rejected for a few seconds, while the brokers' gossip
+        // still lists broker 2 with its old volume.
         eventually("the recovery is accepted", DEADLINE, async || {
             if by_route {
                 let url = format!("{}/admin/brokers/3/recover", cluster.url(3));

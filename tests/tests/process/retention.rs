@@ -1,8 +1,8 @@
-//! Retention with real processes and files. The log start advances on every replica, and files stay
-//! small.
+//! Tests of retention with real processes and files. The log start must advance on every replica,
+//! and the files must stay small.
 //!
-//! `RETENTION_MIB` (default 1) is the retention limit of a topic that receives ten times that much
-//! data.
+//! The environment variable `RETENTION_MIB` (default 1) sets the test topic's retention limit in
+//! MiB. The test publishes ten times that much data.
 
 use anyhow::ensure;
 use pubsub_core::record::{BatchBuilder, ValueKind};
@@ -82,7 +82,8 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
             Ok((start, end))
         })
         .await;
-        // The newest records are kept, filling the limit to within one batch.
+        // Retention must not delete more than necessary. The remaining records must fall short of
+        // the size limit by less than one batch.
         assert!(
             bytes(start, end) + size > bound,
             "{start}..{end} on broker {id}"

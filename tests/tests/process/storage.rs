@@ -35,8 +35,8 @@ async fn one_broker(more: &[(&str, &str)]) -> Arc<Cluster> {
     )
 }
 
-/// Publishes 2,000 numbered records in batches, every second one compressed, and then a single
-/// record.
+/// Publishes 2,000 numbered records in 20 batches, and then one more record. Every second batch is
+/// compressed.
 async fn fill(topic: &Topic) {
     for round in 0..20 {
         let mut builder = BatchBuilder::new();

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
-/// A cluster whose brokers are killed.
+/// A separate cluster for the tests that kill brokers.
 static BROKEN: Shared = Shared::new(Settings::default);
-/// A single broker that is reserved for the test of the stream limit, so that no other streams
-/// count against the limit.
+/// A single broker that only the test of the limit on concurrent streams uses. Streams of other
+/// tests would count against that limit.
 static ONE: Shared = Shared::new(|| Settings {
     brokers: 1,
     voters: vec![1],
@@ -168,8 +168,9 @@ async fn a_member_goes_on_at_another_broker_without_gap_or_duplicate() {
     let first = publish(&topic, 2, 3, 200, "a").await;
     receive(&mut stream, &mut received, &first).await;
     let second = publish(&topic, 3, 3, 200, "b").await;
-    // At the kill, some records may have arrived, some may be in flight, and some may be committed
-    // already.
+    // Kill broker 1 right after the first record of the second publish has arrived. At that point,
+    // other records may be in flight to the client, and the stream may already have committed some
+    // offsets.
     received.take(&stream.next_of("record", SOON).await.unwrap());
     cluster.kill9(1);
     while let Ok(Some(event)) = stream.next(Duration::from_millis(200)).await {
@@ -412,7 +413,8 @@ async fn where_a_group_began_is_kept_before_anything_is_finished() {
     let group = unique("g");
     let query = |name: &str| format!("group_id={group}&consumer_id={name}&from=latest");
     let mut one = open(&topic, 1, &query("one"), "").await;
-    // The stream commits its offset before it sends a control event.
+    // Wait for the first control event before closing the stream. The broker commits the group's
+    // start offset before it sends that event, so the next stream resumes from that offset.
     one.next_of("control", SOON).await.unwrap();
     drop(one);
     publish(&topic, 1, 1, 3, "meanwhile").await;

@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Atomically installs a new certificate for this machine where brokers read it, and returns it.
+/// Generates a self-signed certificate for this machine, and installs it atomically in `directory`,
+/// where the brokers read it. Returns the certificate in PEM format.
 fn certify(directory: &Path) -> Vec<u8> {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["127.0.0.1".to_owned(), "localhost".to_owned()]).unwrap();
@@ -27,7 +28,8 @@ fn certify(directory: &Path) -> Vec<u8> {
     cert.pem().into_bytes()
 }
 
-/// Replaces both files as Kubernetes does, by switching a symlink to a new directory.
+/// Replaces the certificate and key files atomically by switching a symlink to a new directory.
+/// Kubernetes updates a mounted Secret in the same way.
 fn put(directory: &Path, certificate: &str, key: &str) {
     let fresh = TempDir::with_prefix_in("files-", directory).unwrap().keep();
     std::fs::write(fresh.join("tls.crt"), certificate).unwrap();
@@ -135,8 +137,8 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
     let cluster = Cluster::ready(settings(directory.path(), &[])).await;
     cluster.controller().await;
     let urls = encrypted(&cluster);
-    // This client trusts both certificates, so it must keep working whichever one a new connection
-    // gets.
+    // Generate the replacement certificate in advance, and create a client that trusts both the old
+    // and the new certificate. This client must keep working throughout the replacement.
     let second_directory = TempDir::new().unwrap();
     let second = certify(second_directory.path());
     let steady = client(
@@ -188,7 +190,8 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         )
         .await;
     }
-    // Invalid files are ignored, and the previous certificate stays in use.
+    // Install an invalid key file. The broker must log the problem and keep using its previous
+    // certificate.
     put(directory.path(), &certificate, "no key");
     eventually("the broker says so", Duration::from_secs(30), async || {
         anyhow::ensure!(cluster.log(1).contains("tls.key is not a PEM private key"));

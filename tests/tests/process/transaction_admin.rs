@@ -1,4 +1,5 @@
-//! Operators list and abort transactions over HTTP and with the CLI, and watch them in metrics.
+//! Tests of how administrators list and abort transactions, over HTTP and with the CLI, and of the
+//! transaction metrics.
 
 use anyhow::{Context, ensure};
 use pubsub_tests::cluster::await_condition::eventually;
@@ -67,7 +68,8 @@ async fn list(cluster: &Cluster, via: u32, query: &str) -> Value {
     .await
 }
 
-/// Waits until the brokers together export the `expected` values for the series with this prefix.
+/// Collects the values of all metric series that start with `series`, from all brokers. Waits until
+/// these values, in ascending order, equal `expected`.
 async fn await_metric(cluster: &Cluster, series: &str, expected: &[u64]) {
     eventually(series, DEADLINE, async || {
         let mut found = Vec::new();
@@ -277,8 +279,9 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
     cluster.kill9(follower);
     topic.wait_isr(1, &[1]).await;
     producer.commit().await.unwrap();
-    // Start a new producer, which ensures that the coordinator's log records the markers as
-    // written. Otherwise a new coordinator would write them again.
+    // Start a new producer with the same transactional id. This forces the coordinator to record in
+    // its log that the commit markers were written. Otherwise a new coordinator would write the
+    // markers again, and the transaction would not be left hanging.
     Transactor::init(cluster.place(1).kafka, "lost", Version::Two)
         .await
         .unwrap();

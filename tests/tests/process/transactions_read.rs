@@ -21,7 +21,7 @@ use std::time::Duration;
 static CLUSTER: Shared = Shared::new(settings);
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
-/// The committed records of [`Log::mixed`].
+/// The offsets of the committed records in a log that [`Log::mixed`] created.
 const MIXED: [u64; 5] = [0, 1, 6, 7, 8];
 
 fn settings() -> Settings {
@@ -142,7 +142,8 @@ impl Log {
         }
     }
 
-    /// Reads to the end as a client does, and checks that every response makes progress.
+    /// Reads the log page by page through broker `via`, and returns the offsets of all records.
+    /// Checks that every page advances the next offset.
     async fn read(&self, via: u32, records_max: u32) -> Vec<u64> {
         let mut all = Vec::new();
         let mut next = 0;
@@ -160,7 +161,8 @@ impl Log {
     }
 }
 
-/// Returns the record for an offset. Timestamps rise with offsets, and are older than any marker's.
+/// Builds the record that is to be stored at `offset`. Its timestamp increases with the offset, and
+/// is older than the timestamp of any transaction marker.
 fn record(offset: i64) -> Record {
     Record {
         timestamp_ms: 1_000 + offset,

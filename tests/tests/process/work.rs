@@ -20,7 +20,7 @@ static CLUSTER: Shared = Shared::new(Settings::default);
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A group that works on a topic, sending its requests to different brokers in turn.
+/// A client for one group's work queue on a topic. Each request can be sent through any broker.
 struct Group<'a> {
     topic: &'a Topic,
     name: String,
@@ -171,7 +171,7 @@ async fn a_worker_holds_a_record_and_another_gets_the_next_at_once() {
         .await
         .expect(200);
     assert_eq!(group.committed().await, -1, "the first is not finished");
-    // A take can carry the acknowledgements of earlier records.
+    // A `/take` request can also acknowledge jobs that the worker received earlier.
     let third = group
         .send(2, "POST", "/take", json!({"done": receipts(&first)}))
         .await
@@ -254,7 +254,8 @@ async fn a_record_whose_workers_fall_silent_is_dead_after_the_last_try_and_those
             .contains("within 1 s"),
         "{headers}"
     );
-    // A group gets only its own dead letters.
+    // A group that takes jobs from a dead-letter topic gets only the dead letters of jobs that
+    // failed in that same group.
     let letters = Topic::named(&cluster, &format!("{}.dead", topic.name));
     let other = Group::of(&letters);
     assert!(offsets(&other.take(1, 1, 0).await).is_empty());
@@ -287,7 +288,8 @@ async fn records_of_a_dead_worker_are_out_again_soon() {
     .await;
     assert_eq!(again["records"][0]["attempt"], 2);
     let after = begun.elapsed();
-    // The timeout is 30 seconds. Allow one second less, because the broker's clock is rounded.
+    // The job must not be redelivered before its 30-second acknowledgement timeout. Accept 29
+    // seconds, because the broker measures time with a rounded clock.
     assert!(
         after >= Duration::from_secs(29),
         "{after:?} is within the visibility timeout"

@@ -1,12 +1,13 @@
-//! Mutation tests of the simulator. With a rule disabled, its scenario (or a bounded search over
-//! seeds) must report a broken invariant. A check that can't find bugs proves nothing.
+//! Mutation tests, which show that the simulator can find bugs. Each test disables one protocol
+//! rule, and runs matching scenarios with a limited number of seeds. At least one run must report a
+//! broken invariant.
 
 use pubsub_core::rules::Weakening;
 use pubsub_tests::sim::scenarios::named;
 use pubsub_tests::sim::search;
 
-/// Searches for a violation with the rule disabled, trying each scenario with its number of seeds.
-/// The failing seed must pass with the rule enabled.
+/// Disables `rule` and searches for a broken invariant. `places` lists the scenarios to run, each
+/// with its number of seeds. Also checks that the failing seed passes when the rule is enabled.
 fn found(rule: Weakening, places: &[(&str, u64)]) {
     for (name, seeds) in places {
         let scenario = named(name).unwrap();
@@ -34,7 +35,7 @@ macro_rules! mutants {
         $(#[test] fn $test() { found(Weakening::$rule, &[$(($name, $seeds)),+]); })*
         /// Every rule that can be disabled.
         pub(crate) const TESTED: &[Weakening] = &[$(Weakening::$rule),*];
-        // A rule without a test is a compile error here.
+        // This exhaustive match fails to compile if a `Weakening` variant has no mutation test.
         #[allow(unreachable_patterns, reason = "some rules have several tests")]
         const _: fn(Weakening) = |rule| match rule { $(Weakening::$rule)|* => () };
     };

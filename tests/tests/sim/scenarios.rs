@@ -1,5 +1,5 @@
-//! The scenarios of `tests/README.md`, one test each. They check that the invariants hold where
-//! naive designs break.
+//! One test for each simulator scenario that `tests/README.md` lists. Each test checks that the
+//! invariants hold in a situation in which a simpler protocol would fail.
 
 use pubsub_tests::sim::run;
 use pubsub_tests::sim::scenarios::{NAMED, named};

@@ -35,7 +35,8 @@ const PROTOCOL_PATHS: &[&str] = &[
     "tower_http",
     "pubsub_core::kafka",
 ];
-/// The paths that code needs to check grants.
+/// The Rust paths that code must use in order to check grants. A module that uses one of them makes
+/// authorization decisions.
 const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::*",
     "pubsub_core::access::Action",
@@ -45,10 +46,12 @@ const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::Rights::sees",
     "pubsub_core::access::Rights::is_administrator",
 ];
-/// The methods of `Rights` and `Principal` that make an authorization decision. They are matched by
-/// name, because this check has no type information. `allow` and `may` are omitted because those
-/// names are common, and `GRANT_PATHS` already covers the types of their arguments. The service's
-/// own checks are omitted because they are private to the service.
+/// The methods of `Rights` and `Principal` that make an authorization decision. Calls are matched
+/// by method name, because this test has no type information.
+///
+/// `allow` and `may` are not listed, because unrelated methods have the same names. Their callers
+/// are still detected, because `GRANT_PATHS` lists the types of their arguments. The service's own
+/// authorization methods are not listed, because they are private to the service.
 const GRANT_METHODS: &[&str] = &[
     "sees",
     "is_administrator",
@@ -76,7 +79,8 @@ fn layer(top: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&top))
 }
 
-/// Returns the uses of other top-level modules that `forbidden(user, used)` rejects.
+/// Returns a message for each forbidden dependency between top-level modules.
+/// `forbidden(user, used)` decides whether the module `user` must not refer to the module `used`.
 fn internal_uses(modules: &Modules, forbidden: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for name in modules.0.keys() {
@@ -122,7 +126,8 @@ fn external_uses(
     found
 }
 
-/// Returns the paths that refer to a higher layer, and the files that are in no layer.
+/// Returns a message for each module that refers to a module in a higher layer, and for each file
+/// that belongs to no layer.
 pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         layer(used).is_some() && layer(used) < layer(user)
@@ -132,8 +137,9 @@ pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     found
 }
 
-/// Returns the references that bypass the service: those between adapters and tasks, and those from
-/// `http` or `kafka` to the layers below the service.
+/// Returns a message for each reference that bypasses the `service` module. Adapters and tasks must
+/// not refer to each other. The adapters `http` and `kafka` also must not refer to the layers below
+/// `service`, except for the base layer.
 pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         let sideways = ENTRY_POINTS.contains(&user) && ENTRY_POINTS.contains(&used);
@@ -179,7 +185,8 @@ fn fixture(path: &str, text: &str) -> Modules {
     Modules::parse(tops.chain([(path.to_owned(), text.to_owned())]))
 }
 
-/// Checks for each file and text that `rule` reports exactly the expected violation, or none.
+/// Tests the check `rule` against several cases. Each case has a file path, the file's source text,
+/// and the violation that the check must report, or `None` if it must report nothing.
 fn assert_rule(rule: fn(&Modules) -> Vec<String>, cases: &[(&str, &str, Option<&str>)]) {
     for (path, text, expected) in cases {
         let expected = Vec::from_iter(expected.map(|violation| format!("{path} {violation}")));

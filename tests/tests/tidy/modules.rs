@@ -3,8 +3,8 @@
 use crate::source::{Segments, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of imports that one lookup follows. `use name::name;` would otherwise be
-/// followed forever.
+/// The maximum number of imports that are followed to resolve one path. Without this limit, a
+/// self-referential import such as `use name::name;` would be followed forever.
 const IMPORTS_MAX: u8 = 6;
 
 /// The files of a crate by module path, excluding files that are compiled only for tests. The root
@@ -16,7 +16,7 @@ pub(crate) struct Modules(pub(crate) BTreeMap<Segments, Source>);
 pub(crate) enum Target {
     /// A module of the same crate.
     Module(Segments),
-    /// Anything else, with imported names expanded.
+    /// An item outside this crate. The path has its imported names replaced with their full paths.
     External(Segments),
 }
 
@@ -60,11 +60,13 @@ impl Modules {
         self.0[module].paths.iter().map(resolve).collect()
     }
 
-    /// Resolves `path`, looked up in the module `scope`, on behalf of the module `user`. Returns
-    /// `None` if the path's first segment is not defined in `scope`.
+    /// Resolves `path`, which appears in the module `user`, by looking it up in the module `scope`.
+    /// Returns `None` if the path's first segment is not defined in `scope`.
     ///
-    /// Imports are followed in `user` and its ancestors, so `super::Name` cannot hide where `Name`
-    /// comes from. An item that another module re-exports counts as part of that module.
+    /// The lookup follows the imports of `user` and of its ancestors. A path such as `super::Name`
+    /// therefore resolves to the module from which the parent imported `Name`. Imports of other
+    /// modules are not followed, so an item that another module re-exports counts as part of that
+    /// module.
     fn resolve(
         &self,
         user: &[String],

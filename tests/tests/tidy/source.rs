@@ -73,8 +73,9 @@ fn attributes(item: &syn::Item) -> &[Attribute] {
 }
 
 impl Collector {
-    /// Makes a path relative to the file's module. Inside an inline module, a leading `super` still
-    /// refers to the same file, so it is replaced with `self`.
+    /// Makes a path relative to the module of the whole file. Inside an inline module, the leading
+    /// `super` segments may refer to a module in the same file. Such segments are replaced with
+    /// `self`.
     fn relative_to_file(&self, mut path: Segments) -> Segments {
         let inside = path
             .iter()
@@ -157,7 +158,7 @@ impl Visit<'_> for Collector {
         self.import(Vec::new(), &item.tree);
     }
 
-    /// `pub(in path)` is not a dependency.
+    /// Skips restricted visibilities, because the path in `pub(in path)` is not a dependency.
     fn visit_vis_restricted(&mut self, _: &syn::VisRestricted) {}
 
     fn visit_path(&mut self, path: &syn::Path) {
@@ -175,8 +176,9 @@ impl Visit<'_> for Collector {
         visit::visit_expr_method_call(self, call);
     }
 
-    /// The arguments of macros and attributes have no fixed syntax, so they are searched for
-    /// `name::name` and `.name(…)`.
+    /// Collects paths and method calls from the arguments of macros and attributes. Those arguments
+    /// have no fixed syntax, so their tokens are searched for the patterns `name::name` and
+    /// `.name(…)`.
     fn visit_token_stream(&mut self, tokens: &TokenStream) {
         let mut path = Segments::new();
         let mut punctuation = String::new();

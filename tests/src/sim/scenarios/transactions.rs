@@ -1,5 +1,5 @@
-//! Transactional producers. In every scenario, producers are replaced or stall, and their requests
-//! are delayed and duplicated.
+//! Scenarios with transactional producers. In every scenario, producers are replaced or stall, and
+//! their requests are delayed and duplicated.
 
 use crate::sim::faults::{one_ordinary, one_replication_fault};
 use crate::sim::world::{Flow, World};

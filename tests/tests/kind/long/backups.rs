@@ -169,7 +169,8 @@ async fn take(release: &Release) -> Vec<Value> {
         .clone()
 }
 
-/// Resumes the backup CronJob, and waits until the brokers report a successful backup.
+/// Resumes the backup CronJob until the brokers report a successful backup, and then suspends it
+/// again.
 async fn scheduled_backup(release: &Release) {
     let suspend = async |on: bool| {
         let patch = json!({"spec": {"suspend": on}}).to_string();

@@ -57,8 +57,8 @@ async fn administer(cluster: &Cluster, method: &str, path: &str, body: Option<Va
         .unwrap()
 }
 
-/// Connects as the account `shop/{name}`, which has these permissions on the topics that match a
-/// pattern.
+/// Grants the service account `shop/{name}` the permissions in `allow` on the topics that match the
+/// pattern `topics`. Returns a Kafka connection that is authenticated as that account.
 async fn connect(cluster: &Cluster, name: &str, topics: &str, allow: &[&str]) -> Connection {
     let account = format!("shop/{name}");
     let grant = json!({"service_accounts": [account], "topics": [topics], "allow": allow});
@@ -255,7 +255,8 @@ async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_i
         [0, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]
     );
     assert_eq!(created.topics[0].partitions.len(), 1);
-    // Before version 4, a client cannot opt out of automatic creation.
+    // Version 1 of `Metadata` must create the topic too. Before version 4, the request has no flag
+    // for automatic creation, so creation is always allowed.
     create(&mut manager, 1, &["auto-two"]).await;
     assert!(exists("auto-one").await && exists("auto-two").await && !exists("foreign").await);
     for (account, outcome) in [("shop/user", "FORBIDDEN"), ("shop/manager", "ok")] {

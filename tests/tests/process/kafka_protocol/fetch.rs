@@ -14,10 +14,11 @@ use pubsub_tests::http::Http;
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{Record, decode, encode};
 
-/// A wait time that is longer than the test client's timeout.
+/// A fetch wait time, in milliseconds, that is longer than the test client's timeout. A fetch that
+/// waits for this whole time therefore fails the test.
 const FOREVER_MS: i32 = 600_000;
 
-/// A request for partition 0.
+/// The parameters of a `Fetch` request for partition 0 of a topic.
 #[derive(Clone, Copy)]
 struct Wanted<'a> {
     topic: &'a str,
@@ -143,7 +144,8 @@ async fn an_incremental_request_is_told_that_its_session_does_not_exist() {
     assert_eq!(refused.await.unwrap(), (0, 70, 0, 0));
 }
 
-/// Checks that a fetch honors its minimum size, using a consumer and a producer of an empty topic.
+/// Checks that a fetch waits until its minimum number of bytes is available. `topic` must be empty,
+/// and the check uses the connections `producer` and `consumer` to write and read it.
 async fn check_minimum(consumer: &mut Connection, producer: &mut Connection, topic: &str) {
     let batch = encode(&[Record::of(vec![b'x'; 1_000])], None);
     let bytes_min = i32::try_from(5 * batch.len()).unwrap();
@@ -204,7 +206,8 @@ async fn a_response_of_the_external_port_waits_for_its_minimum_size() {
     )
     .await;
 
-    // Repeat the check with a topic for which the broker with the external port is a follower.
+    // Repeat the check with a topic that has three replicas. The broker that the consumer is
+    // connected to then has a follower replica, whereas it had no replica of the first topic.
     let query = format!("rf=3&owner_id={}&wait=ready", topic.leader().await);
     let followed = Topic::create(&cluster, 1, "followed", &query).await;
     eventually("the external port serves the topic", WAIT_MAX, async || {

@@ -25,7 +25,7 @@ const FENCED_LEADER_EPOCH: i16 = 74;
 const UNKNOWN_LEADER_EPOCH: i16 = 75;
 const OFFSET_NOT_AVAILABLE: i16 = 78;
 
-/// Returns the error code, the timestamp and the offset.
+/// Sends `ListOffsets` in version `v`, and returns the response's error code, timestamp and offset.
 pub(super) async fn list(
     kafka: &mut Connection,
     v: i16,
@@ -36,7 +36,8 @@ pub(super) async fn list(
     (code, timestamp, offset)
 }
 
-/// Like `list`, but sends the current leader epoch and also returns the leader epoch.
+/// Like `list`, but also sends `current_epoch` as the client's current leader epoch. The fourth
+/// returned value is the leader epoch in the response.
 async fn list_in_epoch(
     kafka: &mut Connection,
     v: i16,
@@ -253,8 +254,9 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     let [stopped, successor] = cluster.others(leader)[..] else {
         panic!("there are three brokers")
     };
-    // With a follower paused and a `min_isr` of 3, the ISR cannot shrink, so this record stays
-    // above the high watermark. The next leader cannot know whether the record was committed.
+    // Pause a follower and write a record. The topic's `min_isr` is 3, so the follower cannot be
+    // removed from the ISR, and the record stays above the high watermark. The next leader will
+    // have the record, but cannot know whether it was committed.
     cluster.sigstop(stopped);
     kafka
         .send_produce(name, 0, 1, &encode(&[Record::of("1")], None))

@@ -50,7 +50,8 @@ async fn with_log_append_time_the_producer_and_all_readers_get_the_same_time_fro
         Some(producer),
     );
     let mut times = Vec::new();
-    // The second send is a duplicate.
+    // Send the same batch twice. The broker treats the second request as a duplicate, and must
+    // report the same offset and append time.
     for _ in 0..2 {
         leader
             .0
@@ -66,7 +67,8 @@ async fn with_log_append_time_the_producer_and_all_readers_get_the_same_time_fro
     let stored = topic.equal_log(&[1, 2, 3]).await;
     assert_eq!(times, [stored[0].ts_ms, stored[1].ts_ms]);
 
-    // Records keep the kind of timestamp that they were appended with.
+    // Reset `message.timestamp.type` to its default. The change must affect only new records. The
+    // existing records keep the append time as their timestamp.
     assert_eq!(
         leader
             .edit(
@@ -148,7 +150,8 @@ async fn compaction_follows_changes_of_its_settings_and_retention_waits_for_the_
     );
     await_offsets(&mut leader, &topic, 0, &[2, 3]).await;
 
-    // One more record is not enough to trigger compaction by itself.
+    // Publish one more record. That is too little data to trigger compaction, so the compaction
+    // that follows must be caused by setting `max.compaction.lag.ms`.
     assert_eq!(
         produce(&mut leader, &topic, record("b", Some("4"), 5)).await,
         0

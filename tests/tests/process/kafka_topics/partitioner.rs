@@ -110,7 +110,8 @@ async fn the_rust_client_chooses_as_java_does_and_continues_when_partitions_are_
     patch(&cluster, &name, &json!({"partitions": 10}))
         .await
         .expect(200);
-    // With ten partitions, this key belongs to partition 6.
+    // With ten partitions, the key `foobar` maps to partition 6 instead of partition 1. Either
+    // result is accepted, because the new partition count may not have taken effect everywhere yet.
     let delivery = producer
         .publish(&NewRecord::text("x").key("foobar"))
         .await

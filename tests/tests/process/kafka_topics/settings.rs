@@ -275,7 +275,8 @@ async fn concurrent_edits_at_different_brokers_do_not_undo_each_other() {
             .await
     });
     assert_eq!(join_all(appends).await, [0; 12]);
-    // By the time this request returns, this broker has applied all earlier changes too.
+    // Make one more change through this broker before reading the settings from it. When this
+    // request returns, the broker has also applied all of the earlier concurrent changes.
     assert_eq!(
         admin
             .edit((2, &topic.name), &[(SET, "segment.ms", "1")], false)

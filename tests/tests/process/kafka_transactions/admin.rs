@@ -6,7 +6,8 @@ use pubsub_core::kafka::codec::Reader;
 use pubsub_tests::kafka::client::{Client, Target, first_partition, one_partition};
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 
-/// The states, producer ids, minimum duration and pattern of a ListTransactions request.
+/// The filters of a ListTransactions request: transaction states, producer ids, the minimum
+/// duration in milliseconds, and a pattern for the transactional id.
 type Filter<'a> = (&'a [&'a str], &'a [i64], i64, Option<&'a str>);
 
 /// Sends ListTransactions, and returns the error code and a list. The list has the state filters
@@ -42,7 +43,8 @@ pub(super) async fn list(
     listed.await.unwrap()
 }
 
-/// Returns each producer's id, epoch, last sequence and the start of its open transaction.
+/// Sends DescribeProducers for one partition. Returns each producer's id, epoch and last sequence
+/// number, and the first offset of its open transaction.
 pub(super) async fn producers(
     client: &mut Client,
     topic: &str,
@@ -103,7 +105,8 @@ pub(super) async fn write_marker(
     written.await.unwrap().0
 }
 
-/// The state, the timeout, whether there is a start time, the producer and the partitions.
+/// A transaction in a DescribeTransactions response: its state, its timeout, whether it has a start
+/// time, its producer id and epoch, and its partitions by topic.
 type Described = (String, i32, bool, (i64, i16), Vec<(String, Vec<i32>)>);
 
 async fn describe(client: &mut Client, id: &str) -> (i16, Described) {

@@ -1,5 +1,6 @@
-//! Transactions during broker failures, and through the outside port. The producer fails on any
-//! code that is not retriable.
+//! Tests of transactions during broker failures, and of transactions through
+//! `PUBSUB_KAFKA_OUTSIDE_PORT`. The test producer fails on any Kafka error code that is not
+//! retriable.
 
 use super::admin::{list, producers, write_marker};
 use super::{UNSTABLE_OFFSET_COMMIT, VERSIONS, committed, settings, start, write};
@@ -171,8 +172,9 @@ async fn below_the_feature_level_requests_are_retriable_and_no_batch_overtakes_a
     let name = Topic::create(&cluster, 1, "early", "rf=1&owner_id=1&wait=ready")
         .await
         .name;
-    // Keep the feature level low. Enabling a Kafka port requests a higher level, but the level
-    // cannot rise while a broker is down.
+    // Kill broker 3 to keep the cluster at a feature level that does not support transactions.
+    // Enabling the Kafka port below requests a higher level, but the level cannot rise while a
+    // broker is down.
     cluster.kill9(3);
     cluster.set_environment(
         1,

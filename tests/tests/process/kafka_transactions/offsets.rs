@@ -11,9 +11,9 @@ use pubsub_tests::kafka::transactions::{Commit, Version};
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
 
-/// Joins the group `name` and subscribes to the topic `name`. Uses the classic protocol with
-/// `assignor`, or the consumer protocol if that is `None`. Returns the member id and its generation
-/// or epoch.
+/// Joins the group `name` and subscribes to the topic `name`. Uses Kafka's classic protocol if an
+/// `assignor` is given, and Kafka's consumer protocol otherwise. Returns the member id, and the
+/// generation or member epoch.
 async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (String, i32) {
     let Some(assignor) = assignor else {
         let joined = client.call(
@@ -79,8 +79,9 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
     let cluster = CLUSTER.get().await;
-    // With the classic protocol, the member that assigns partitions has not sent its assignment
-    // yet. That must not make a transaction fail.
+    // With the classic protocol, the member in this test joins but does not send SyncGroup, so the
+    // group is still waiting for its partition assignment. A transactional offset commit must
+    // succeed in that state too.
     for (assignor, version) in [Some("range"), Some("stream"), None]
         .into_iter()
         .zip(VERSIONS.into_iter().cycle())

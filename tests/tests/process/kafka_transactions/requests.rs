@@ -128,7 +128,9 @@ async fn version_2_is_announced_as_a_finalized_feature() {
             to.string("test").string("1").tags()
         })
         .await;
-    // Tag 1 is the epoch. Tag 2 lists one feature, with its highest and lowest level.
+    // The expected tagged fields at the end of the ApiVersions response. Tag 1 is the epoch of the
+    // finalized features. Tag 2 lists the finalized feature `transaction.version`, with its highest
+    // and lowest level.
     let tags = b"\x01\x08\0\0\0\0\0\0\0\x08\x02\x1a\x02\x14transaction.version\0\x02\0\x02\0";
     assert!(response.as_ref().unwrap().ends_with(tags), "{response:?}");
 }
@@ -189,8 +191,9 @@ async fn partitions_are_added_all_or_none() {
             Ok((from.i16()?, (from.i32()?, from.i16()?)))
         },
     );
-    // Partition 0 gets `OPERATION_NOT_ATTEMPTED`, because partition 7 does not exist and gets
-    // `UNKNOWN_TOPIC_OR_PARTITION`.
+    // The request names partitions 0 and 7. Partition 7 does not exist, and gets
+    // `UNKNOWN_TOPIC_OR_PARTITION` (3). That fails the whole request, so partition 0 gets
+    // `OPERATION_NOT_ATTEMPTED` (55).
     assert_eq!(added.await.unwrap(), (55, (7, 3)));
     producer.await_state("Empty").await.unwrap();
     producer.producer.0 = -1;
@@ -203,7 +206,7 @@ async fn partitions_are_added_all_or_none() {
     assert_eq!(producer.start(1_000).await.unwrap(), INVALID_REQUEST);
 }
 
-/// Sends Produce 3, and returns the error code.
+/// Sends version 3 of the Produce request, and returns the error code.
 async fn produce(
     producer: &mut Transactor,
     topic: &str,

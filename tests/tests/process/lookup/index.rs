@@ -1,4 +1,5 @@
-//! The key index's file: what it reveals, when it is rebuilt, and when it shrinks.
+//! Tests of the key index's file: what it reveals about the keys, when it is rebuilt, and when it
+//! shrinks.
 
 use super::{TIMEOUT, alter, compacted, get, publish, value};
 use anyhow::ensure;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 
 const STORAGE_KEY: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const NEXT_STORAGE_KEY: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
-/// More keys than fit in one transaction of the index.
+/// The number of keys in these tests. It is more than the key index writes in one SQLite
+/// transaction.
 const KEYS: usize = 5_000;
 
 async fn one_broker(variables: &[(&str, &str)]) -> Arc<Cluster> {
@@ -121,7 +123,8 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
 
     let faults: [&dyn Fn(); 4] = [
         &|| std::fs::remove_file(file(&cluster)).unwrap(),
-        // The first pages stay intact, so only a lookup detects the corruption.
+        // Overwrite all but the first five pages of the index file. The file can still be opened,
+        // so the broker detects the corruption only during a lookup.
         &|| {
             Connection::open(file(&cluster))
                 .unwrap()
@@ -136,8 +139,8 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
             sql.execute("UPDATE entry SET record = record + 2", [])
                 .unwrap();
         },
-        // Simulate that the indexed records were truncated, and that other records were appended in
-        // their place.
+        // Make the index disagree with the log about the last leader epoch. To the broker, it looks
+        // as if the indexed records had been truncated and replaced with other records.
         &|| {
             let sql = Connection::open(file(&cluster)).unwrap();
             sql.execute_batch("UPDATE log SET last_epoch = last_epoch + 1; DELETE FROM entry")

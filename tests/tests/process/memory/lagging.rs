@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 const PARTITIONS: usize = 60;
-/// The number of records per partition. It is large enough that disk reads unrelated to the
-/// consumer, such as those for checkpoints and job ages, are a small share of the total.
+/// The number of records per partition. The test measures the broker's disk reads, so the records
+/// must far outweigh unrelated reads, such as those for SQLite checkpoints and for computing the
+/// age of jobs.
 const RECORDS: u64 = 500;
 
 /// What a consumer has received.
@@ -175,7 +176,8 @@ async fn kafka(setup: &Setup, address: SocketAddr) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_consumer_costs_at_most_three_times_the_bytes_that_it_receives() {
     let setup = &Setup::new(PARTITIONS as u32, 4, RECORDS as usize / 4, 800).await;
-    // The bytes that the holder has read from files, whether or not the system had them cached.
+    // Returns the number of bytes that the broker with the replicas has read from files. This
+    // includes reads that the operating system served from its page cache.
     let read = || setup.statistic(HOLDER, "io", "rchar:");
     let mut before = read();
     let mut costs = Vec::new();

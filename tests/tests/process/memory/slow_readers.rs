@@ -59,7 +59,8 @@ fn kafka_address(setup: &Setup, kind: Kind, via: u32) -> SocketAddr {
     }
 }
 
-/// Sends a request for 4 MiB. Kafka readers pipeline a second one.
+/// Opens a connection, requests 4 MiB of records, and returns the connection without reading the
+/// response. A Kafka reader sends two such requests.
 async fn slow_reader(setup: &Setup, kind: Kind, via: u32, number: usize) -> TcpStream {
     let topic = &setup.topic.name;
     let (target, body) = match kind {
@@ -100,11 +101,11 @@ async fn slow_reader(setup: &Setup, kind: Kind, via: u32, number: usize) -> TcpS
     stream
 }
 
-/// Consumers that read their responses, in both protocols.
+/// An HTTP consumer and a Kafka consumer that behave normally, that is, they read their responses.
 struct Consumers {
     http: Http,
     kafka: Connection,
-    /// The duration of their slowest request.
+    /// The duration of the slowest request of either consumer.
     slowest: Duration,
 }
 
@@ -123,8 +124,8 @@ impl Consumers {
     async fn read_topic(&mut self, setup: &Setup, via: u32) {
         let mut next = 0;
         while next < RECORDS as u64 {
-            // Long-poll for 15 seconds, as a consumer does by default. The request also waits up to
-            // that long for memory.
+            // Long-poll for 15 seconds, as a consumer does by default. The same timeout limits how
+            // long the broker waits for memory to build the response.
             let began = Instant::now();
             let url = setup
                 .topic
@@ -158,9 +159,10 @@ impl Consumers {
     }
 }
 
-/// Checks that normal consumers are served despite slow readers. They first read while the slow
-/// readers wait for responses, and then again over new connections once every slow reader has a
-/// response.
+/// Checks that normal consumers are served while many slow readers are connected. The normal
+/// consumers read the topic in two phases. In the first phase, the slow readers are still waiting
+/// for their responses. In the second phase, every slow reader has an unread response, and the
+/// normal consumers use new connections.
 async fn flood(kinds: &[Kind], via: u32, readers: usize) {
     let _alone = alone().await;
     let setup = setup().await;
@@ -230,7 +232,8 @@ async fn many_readers_of_a_large_record_take_bounded_memory() {
     ) {
         slow.push(slow_reader(&setup, *kind, [HOLDER, RELAY][number % 2], number).await);
     }
-    // These 64 requests read 640 MiB in total.
+    // Send 64 concurrent requests that each read a 10 MiB record, 640 MiB in total. The brokers'
+    // peak memory use must stay below `PEAK_MIB_MAX`.
     let read = async |number: usize| {
         let url = setup
             .topic

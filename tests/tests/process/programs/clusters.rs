@@ -1,5 +1,5 @@
-//! One bootstrap address is enough, and a discovered address is never used if it belongs to another
-//! cluster.
+//! Tests of how clients discover brokers. A client needs only one broker's address to find the
+//! other brokers. It must never use a discovered address that belongs to another cluster.
 
 use super::{CLUSTER, DEADLINE, run, shell, single, soon, succeed, terminate, text};
 use pubsub_tests::cluster::await_condition::eventually;
@@ -38,7 +38,8 @@ async fn publish_and_work_survive_the_only_broker_that_they_were_given() {
     send(&mut publisher, "after").await;
     let published = soon(publisher.wait_with_output()).await.unwrap();
     assert!(published.status.success(), "{}", text(&published.stderr));
-    // The first job may be delivered again.
+    // Skip output until the job `after` appears. The earlier job may be delivered a second time
+    // after the broker failure.
     soon(async { while jobs.next_line().await.unwrap().unwrap() != "after" {} }).await;
 }
 

@@ -1,5 +1,6 @@
-//! Tests of failures of the CLI's own standard streams. Such a failure must not commit or
-//! acknowledge a record, and must not change which records are reported as stored.
+//! Tests in which the CLI's standard input or output fails. The CLI must not commit or acknowledge
+//! a record because of such a failure. It must also still report correctly which records were
+//! stored.
 
 use super::{CLUSTER, run, shell, soon, succeed, terminate, text};
 use pubsub_tests::cluster::Cluster;
@@ -31,8 +32,9 @@ async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribe_commits_only_what_has_left_the_pipe() {
     let cluster = CLUSTER.get().await;
-    // Bash's `read` consumes one byte at a time, so it never reads ahead. With `-t 0` it only
-    // checks whether input is available.
+    // The readers below use bash's `read`, which consumes one byte at a time, and so leaves all
+    // later lines in the pipe. `read -t 0` consumes nothing, and only checks whether input is
+    // available.
     let reads_nothing = "until read -t 0; do sleep 0.01; done";
     for (count, options, reader, first) in [
         (300, "", reads_nothing, 1),
@@ -100,7 +102,7 @@ async fn subscribe_stops_on_sigterm_while_its_pipe_is_full() {
     assert_eq!(rest(&cluster, &topic).await, Vec::from_iter(2..=300));
 }
 
-/// Returns the attempt numbers of the jobs that are left.
+/// Processes the group's remaining jobs, and returns the attempt number of each job, one per line.
 async fn attempts(cluster: &Cluster, topic: &str) -> String {
     let work = format!(
         "pubsub work {topic} --group {topic} --until-empty --exec sh -c 'echo $PUBSUB_ATTEMPT'"
@@ -111,7 +113,8 @@ async fn attempts(cluster: &Cluster, topic: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn work_releases_its_job_and_stops_when_its_output_fails() {
     let cluster = CLUSTER.get().await;
-    // The first command writes until it is killed by SIGPIPE.
+    // Test two output failures. In the first, the job's command `yes` keeps writing to a closed
+    // pipe until SIGPIPE kills it. In the second, the output device is full.
     for (command, output) in [("yes", "| head -1"), ("echo job", "> /dev/full")] {
         let topic = numbers(&cluster, 5).await;
         let script = format!(

@@ -42,8 +42,9 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
         Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
         Team::create(&cluster, 1, json!({PUBLISH: SLOW}))
     );
-    // A broker uses another broker's first usage report only as a baseline, and charges only the
-    // usage after it. So wait until all brokers have exchanged reports.
+    // Wait until the brokers have exchanged usage reports, which is shown by all three replicas
+    // being counted. A broker uses the first report from another broker only as a baseline, so
+    // usage before that report would not count against the quota.
     team.administrator().publish(1, LARGE).await.expect(200);
     team.await_description("all replicas are counted", |described| {
         stored_bytes(described) >= 3 * LARGE
@@ -53,8 +54,9 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
     team.publish(1, LARGE).await.expect(200);
     assert_refused(team.publish(1, 4 << 20).await, &team, PUBLISH);
     for via in cluster.ids() {
-        // The probe has an empty body, which is rejected without counting against the quota. A 429
-        // therefore shows that this broker has learned of the usage on broker 1.
+        // Send empty publishes until this broker responds with 429, which shows that it has learned
+        // of the tenant's usage on broker 1. Until then, an empty publish is rejected as invalid,
+        // and does not count against the quota.
         let probe = async || {
             team.send(via, "POST /topics/TOPIC/publish", Content::json(""))
                 .await
@@ -176,7 +178,8 @@ async fn a_kafka_producer_that_ignores_its_throttle_time_is_held_back_and_loses_
             .unwrap();
     }
     assert_eq!(produced(&mut kafka).await.unwrap(), (0, 0, 20_000));
-    // A new connection does not bypass the throttling, although it can read.
+    // Opening a new connection must not bypass the publish quota. The new connection can still read
+    // records, but its produce request is throttled.
     let mut again = team.kafka(0).await;
     assert_eq!(again.records(&team.topic, 0, 0).await.unwrap().len(), 1);
     again
@@ -319,8 +322,8 @@ async fn a_kafka_consumer_over_the_read_rate_gets_a_throttle_time_and_no_records
     let (code, high_watermark, batches) =
         team.kafka(0).await.fetch(&team.topic, 0, 1).await.unwrap();
     assert_eq!((code, high_watermark, batches.len()), (0, 2, 0));
-    // The broker has stopped reading from the throttled first connection, so it serves this request
-    // only after the quotas are raised.
+    // The connection `kafka` was throttled earlier, and the broker has stopped reading from it. The
+    // broker therefore serves this fetch only after the quotas have been removed.
     let (fetched, ()) = tokio::join!(kafka.fetch(&team.topic, 0, 1), team.set_quotas(json!({})));
     assert!(fetched.unwrap().2.len() > LARGE);
 }

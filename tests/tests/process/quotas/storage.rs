@@ -15,7 +15,8 @@ const POLICY_VIOLATION: i16 = 44;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_tenant_can_finish_its_work_and_publishes_again_after_deleting_records() {
     let cluster = CLUSTER.get().await;
-    // The quota fits one replica of the record, but not all three.
+    // Choose a storage quota that is enough for one copy of the test record, but not for the copies
+    // on all three replicas.
     let team = Team::create(&cluster, 1, json!({STORED: 5 * LARGE / 2})).await;
     let client = Client::new(cluster.place(1).kafka, Some(&team.token));
     let mut producer = Transactor::new(client, &format!("{}.transaction", team.name), Version::Two);

@@ -129,7 +129,8 @@ async fn records_of_the_maximum_size_are_dead_lettered() {
 
 async fn assert_dead_lettered(with_large: bool) {
     let cluster = CLUSTER.get().await;
-    // With one replica, the group's coordinator is usually not the broker that has the records.
+    // Give the topic only one replica, so that the group's coordinator usually has to read the
+    // records from another broker.
     let topic = Topic::create(&cluster, 1, "failing", "rf=1").await;
     let counts = fill(&cluster, &topic, with_large).await;
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
@@ -149,7 +150,8 @@ async fn assert_dead_lettered(with_large: bool) {
             .await
             .unwrap()
             .expect(200);
-        // Waiting for each dead letter keeps them in order.
+        // Wait for this job's dead letter before failing the next job, so that the dead letters are
+        // stored in the same order as the original records.
         let url = dead.url(1, &format!("records?from={offset}&wait_ms=15000"));
         eventually("the dead letter", WAIT_MAX, async || {
             let page = http.get(&url).await?.json();

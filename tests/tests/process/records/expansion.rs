@@ -1,4 +1,5 @@
-//! Kafka requests whose response or cost would be out of proportion to their size.
+//! Tests of small Kafka requests that could make a broker build a huge response or do excessive
+//! work, for example by naming the same partition many times.
 
 use super::{CLUSTER, kafka_records, to_leader};
 use bytes::Bytes;
@@ -66,7 +67,8 @@ async fn what_a_kafka_request_repeats_is_answered_once() {
             .call(api, version, |to| repeating(to, api, &topic.name, 100))
             .await
             .unwrap();
-        // Allow some growth, because the metadata may change between the two requests.
+        // Repeating a name in the request must not multiply the size of the response. Allow up to
+        // twice the size, because the cluster metadata may change between the two requests.
         grown.extend((often.len() > 2 * once.len()).then_some((api, once.len(), often.len())));
     }
     assert_eq!(grown, []);

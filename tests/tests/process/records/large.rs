@@ -21,8 +21,8 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 const MESSAGE_TOO_LARGE: i16 = 10;
-/// A query string with a long timeout, because a debug build on a busy machine needs longer than
-/// the default.
+/// A query string that sets a long publish timeout. With large records, a debug build on a busy
+/// machine exceeds the default timeout.
 const SLOWLY: &str = "?timeout_ms=60000";
 
 fn one_broker() -> Settings {
@@ -76,7 +76,8 @@ async fn refusal(topic: &Topic, query: &str, content: Content) -> String {
     refused["detail"].as_str().unwrap().to_owned()
 }
 
-/// Returns the bytes or the text of a JSON record.
+/// Returns the value of a record from a JSON response as bytes, decoding it from base64 if
+/// necessary.
 fn value_of(record: &Value) -> Vec<u8> {
     let value = record["value"].as_str().unwrap();
     if record["value_encoding"] == "base64" {
@@ -111,7 +112,8 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     publish(&topic, via, compressed(&binary)).await;
     produce(&cluster, &topic, &[Record::of(text.as_str())]).await;
     produce(&cluster, &topic, &[Record::of(unprintable.as_slice())]).await;
-    // This is one Kafka batch, which HTTP readers get as three plain batches.
+    // Publish three records as a single Kafka batch. The broker converts this batch into three
+    // separate batches for HTTP readers.
     let several = [b"a".as_slice(), &binary[..5 << 20], b"b"];
     produce(&cluster, &topic, &several.map(Record::of)).await;
 
@@ -176,7 +178,8 @@ async fn other_topics_store_no_large_batch() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "ordinary", "rf=1").await;
     refusal(&topic, "", raw(&binary(RECORD_BYTES_MAX + 1))).await;
-    // This value is within the record size limit, but is 6 MiB once escaped.
+    // Publish zero bytes as text. The value is within the record size limit, but grows to 6 MiB
+    // when it is escaped as a JSON string, so it must be rejected.
     for query in ["", "?delay_ms=1"] {
         refusal(
             &topic,
@@ -304,7 +307,8 @@ async fn an_encrypted_large_record_survives_a_restart() {
         .await,
     );
     let topic = large_topic(&cluster, "encrypted", "rf=1").await;
-    // The value is only just above the ordinary batch size, because a debug build encrypts slowly.
+    // Use a value that only just exceeds the size limit of an ordinary batch. A larger value would
+    // slow the test down, because a debug build encrypts slowly.
     let value = binary(BATCH_BYTES_MAX);
     publish(&topic, 1, raw(&value)).await;
     cluster.restart(1);

@@ -128,7 +128,8 @@ async fn in_a_log_that_forgot_producers_nothing_overtakes_a_first_batch_that_was
 #[tokio::test(flavor = "multi_thread")]
 async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on_either_port() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    // The feature level does not rise while a voter is missing.
+    // Kill broker 3 to keep the cluster at a feature level that does not support large Kafka
+    // batches. The level cannot rise while a voter is down.
     cluster.kill9(3);
     let direct = ports::free();
     let outside = ports::free();
@@ -145,8 +146,9 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
     cluster.controller_among(&[1, 2]).await;
-    // The direct port serves only partitions that broker 1 leads. The leaders of new topics
-    // alternate, so create topics until broker 1 leads one.
+    // The test needs a topic that broker 1 leads, because the regular Kafka port (`direct`) serves
+    // only the partitions that its broker leads. New topics alternate between the leaders, so a few
+    // attempts are enough.
     let mut topic = Topic::create(&cluster, 1, "mixed", "rf=1").await;
     for _ in 0..4 {
         if topic.leader_among(&[1, 2]).await != 1 {
@@ -183,8 +185,8 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
                 .map(|fetched| fetched.record.value)
                 .eq(values)
         );
-        // This batch is out of sequence and is rejected. The rejection must not block the batch
-        // with the preceding sequence number, which is sent next.
+        // Send sequence number 1 before sequence number 0. The broker must reject the first batch
+        // as out of order, and must still accept the batch with sequence number 0 afterwards.
         assert_eq!(
             code(&mut kafka, &topic, &batch(id, 1, 1..2)).await,
             OUT_OF_ORDER

@@ -24,7 +24,9 @@ fn bytes_of(record: &Value) -> Vec<u8> {
     }
 }
 
-/// Returns the first plain batch that a batch reader gets.
+/// Reads a topic in the binary batch format, starting at offset `from`, and returns the first
+/// batch. Checks that the batch is in Pubsub's own uncompressed format, and within the limit on
+/// records per batch.
 async fn first_batch(topic: &Topic, via: u32, from: usize) -> Batch {
     let url = topic.url(via, &format!("records?from={from}&wait_ms=5000"));
     let body = Http::new()
@@ -130,7 +132,7 @@ async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_values_that_json_parsers_or_batches_cannot_hold_reach_every_reader() {
     let cluster = CLUSTER.get().await;
-    // With one replica, the other two brokers have to forward reads.
+    // Give the topic only one replica, so that two of the three brokers have to forward reads.
     let topic = Topic::create(&cluster, 1, "awkward", "rf=1").await;
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
     let texts =
@@ -239,8 +241,9 @@ async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     );
 }
 
-/// The `OffsetForLeaderEpoch` response must contain an epoch. Otherwise clients reset their offset,
-/// and with `auto.offset.reset=latest` they then skip records.
+/// The response to `OffsetForLeaderEpoch` must contain an epoch, even if the requested epoch has no
+/// records. Otherwise Kafka clients assume that the log was truncated and reset their offset. With
+/// `auto.offset.reset=latest`, that reset skips records.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
     let cluster = CLUSTER.get().await;

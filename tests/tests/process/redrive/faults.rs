@@ -10,7 +10,8 @@ use pubsub_tests::http::Http;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Repeats a redrive until it has covered this many dead letters, as an operator would.
+/// Repeats a redrive request until it succeeds and reports `count` dead letters as redriven or
+/// already redriven. An administrator would repeat a failed redrive in the same way.
 async fn redrive_until_done(queue: &Queue, count: u64) {
     eventually("a redrive succeeds", WAIT_MAX, async || {
         let result = queue.admin.redrive(&queue.group, &queue.topic.name).await?;
@@ -57,8 +58,8 @@ async fn assert_returned_once(queue: &Queue, count: u64) {
 async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let queue = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
-    // Redrive once while all brokers are up, because the first redrive raises the feature level,
-    // and that requires all brokers.
+    // Run an empty redrive while all brokers are up. The first redrive raises the cluster's feature
+    // level, which is not possible after broker 3 is killed below.
     assert_eq!(queue.redrive().await, (0, 0, 0));
     let name = format!("{}.dead", queue.topic.name);
     queue
@@ -79,9 +80,10 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
             .await;
     }
 
-    // With broker 3 down, the redrive below can publish only some of its records, so its intent
-    // stays open. The intent is for partition 1 of the dead-letter topic. The final redrive reads
-    // that partition last.
+    // Leave a redrive unfinished. A redrive first stores an intent, which lists the dead letters
+    // that it is about to publish. With broker 3 down, the redrive below can publish only some of
+    // them, so its intent stays open. The selected dead letters are in partition 1 of the
+    // dead-letter topic, because the final redrive of this test reads that partition last.
     cluster.kill9(3);
     let selected = json!([{"partition": 1, "offset": 0}, {"partition": 1, "offset": 1}]);
     let request = json!({"topic": queue.topic.name, "dead_letters": selected});
@@ -133,8 +135,9 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
 
     queue.write_letters(&dead, 2_500..8_000, 2).await;
 
-    // One partition accepts its batch while the other is offline, so the redrive's intent stays
-    // open with only half of its records published.
+    // Leave a redrive half finished. After broker 3 is killed, only one of this topic's two
+    // partitions accepts records. The redrive therefore publishes only half of the dead letters
+    // that it has recorded as its intent.
     let half = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
     half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
         .await;

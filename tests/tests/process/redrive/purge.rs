@@ -121,8 +121,9 @@ async fn a_purge_ends_open_jobs_and_frees_their_keys() {
     let retry = json!({"topic": queue.topic.name, "group_id": queue.group, "retry": [jobs[0]["receipt"]], "delay_ms": 3_600_000});
     queue.call("POST /ack", retry).await;
 
-    // No worker is waiting, so the queue learns of the deleted records only if the purge notifies
-    // it. The purge skips the notification if the coordinator is slow, so repeat the purge.
+    // Repeat the purge until the queue has dropped the jobs of the deleted records. No worker is
+    // requesting jobs, so the queue learns of the deletion only if the purge notifies the group's
+    // coordinator. A purge skips that notification if the coordinator responds slowly.
     let described = eventually("the queue has no open jobs", WAIT_MAX, async || {
         assert_eq!(purge(&queue, PurgeRequest::all()).await, [(0, 4)]);
         let described = queue

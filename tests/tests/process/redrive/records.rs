@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
     let cluster = CLUSTER.get().await;
-    // One of the brokers has no replica.
+    // Use two replicas, so that one of the three brokers has no replica of the topic.
     let queue = Queue::create(&cluster, "rf=2").await;
     let name = &queue.topic.name;
     let mut kafka = Connection::open(cluster.place(queue.topic.leader().await).kafka)

@@ -43,9 +43,10 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
         replay_http(&cluster, then).await;
     }
 
-    // The records in the topic `settings` are far older than its one-week retention, but must
-    // survive two rounds of retention. To detect each round, watch the topic `trimmed`, which keeps
-    // only one batch.
+    // The restored records in the topic `settings` are far older than that topic's one-week
+    // retention time. They must still exist after the retention task has run twice. To detect each
+    // run, publish to the topic `trimmed`, which retains only one batch, and wait until its older
+    // batch is deleted.
     let http = Http::new();
     let publish = format!("{url}/topics/trimmed/publish");
     let topic = format!("{url}/admin/topics/trimmed");
@@ -74,8 +75,8 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
-/// Restores into a broker whose clock is set to the time at which the fixtures were recorded, so
-/// that the delayed records are still pending.
+/// Restores a backup that version 0.3.0 wrote. The broker's clock is set back to the time at which
+/// the backup was recorded, so that the backup's delayed records are still pending.
 async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
     let clock = (
         "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),
@@ -105,7 +106,8 @@ async fn a_backup_of_0_3_0_is_restored_with_its_queues_delays_and_tenants() {
 async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_without_encryption() {
     let server = Server::start().await;
     let endpoint = format!("http://{}", server.address);
-    // This fails only if another test has already installed the provider.
+    // Install the default TLS crypto provider. Ignore the error, which only means that another test
+    // has already installed it.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let store = AmazonS3Builder::new()
         .with_endpoint(&endpoint)

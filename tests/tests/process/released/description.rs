@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Every element of a description, such as `GET /poll > query topic`, and whether it is required.
+/// The elements of an OpenAPI description, such as operations, parameters and fields. Each key
+/// names an element, for example `GET /poll > query topic`. The value is whether the element is
+/// required.
 type Offer = BTreeMap<String, bool>;
 
 fn document(file: &str) -> Value {
@@ -56,8 +58,8 @@ fn contents(document: &Value, holder: &Value, at: &str, offer: &mut Offer) {
     }
 }
 
-/// Adds the fields of a schema. The fields of each alternative are listed under that alternative's
-/// name.
+/// Adds the fields of a JSON schema to `offer`. If the schema has several alternatives, the fields
+/// of each alternative are listed under that alternative's name.
 fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
     if !schema.is_object() {
         return;
@@ -108,9 +110,10 @@ fn broken(then: &Value, now: &Value) -> Vec<String> {
         .filter(|name| !now.contains_key(*name))
         .map(|name| format!("{name}: is gone"));
     let required = now.iter().filter(|(name, required)| {
-        // Only request elements under an existing parent count. A response may gain required
-        // fields, and old clients never send a new element, so its required parts do not affect
-        // them.
+        // A newly required element breaks old clients only if it is part of a request, and its
+        // parent element already existed. A response may gain required fields. A new optional
+        // request element may also have required parts, because old clients never send that
+        // element.
         let above = name
             .rsplit_once(" > ")
             .is_some_and(|(above, _)| then.contains_key(above));

@@ -1,5 +1,5 @@
-//! Requests that were recorded with a release's responses, and are replayed against the current
-//! broker.
+//! Replays recorded requests against the current broker, and compares the responses with the
+//! responses that a released version gave.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -44,8 +44,9 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to the time
-/// recorded in `start`, a fixture entry for one broker start.
+/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock back to a recorded
+/// time. `start` is the fixture's entry for one start of the released broker, and contains that
+/// time.
 pub(super) fn clock_offset_ms(start: &Value) -> String {
     let now_ms = i64::try_from(
         SystemTime::now()
@@ -57,7 +58,8 @@ pub(super) fn clock_offset_ms(start: &Value) -> String {
     (start["clock_ms"].as_i64().unwrap() - now_ms).to_string()
 }
 
-/// Returns a cluster of one broker, like those that wrote the fixtures.
+/// Starts a cluster with one broker and no discovery service. The fixtures were recorded with the
+/// same configuration.
 pub(super) async fn single_broker() -> Cluster {
     Cluster::ready(Settings {
         brokers: 1,
@@ -68,7 +70,9 @@ pub(super) async fn single_broker() -> Cluster {
     .await
 }
 
-/// Returns the parts of `then` that are missing or different in `now`. New members are ignored.
+/// Compares a recorded JSON response (`then`) with the current response (`now`). Returns a
+/// description of each part that is now missing or different. Object members that exist only in
+/// `now` are ignored.
 fn missing(then: &Value, now: &Value, at: &str) -> Vec<String> {
     match (then, now) {
         (Value::Object(then), Value::Object(_)) => then
@@ -103,8 +107,8 @@ pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
         .unwrap();
     assert_eq!(then["status"], now.status, "{now}");
     let mut expected = then["answer"].clone();
-    // 0.2.0 reported a queue's lag in offsets. The lag now counts unfinished jobs, so it must not
-    // exceed the recorded value.
+    // Version 0.2.0 reported a queue's lag as a difference of offsets. The current version counts
+    // only unfinished jobs, so its lag may be lower than the recorded value, but never higher.
     let is_of_0_2_0 = expected["work"][0].get("paused").is_none();
     if expected["work"][0].is_object() && is_of_0_2_0 {
         let mut partitions = expected["partitions"].take();

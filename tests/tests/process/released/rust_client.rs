@@ -1,7 +1,9 @@
-//! The unchanged examples and guide programs of each release, and generated programs that use every
-//! public item of its client. This test binary compiles only if they still compile.
+//! Checks that programs written for released versions of the Rust client still compile. This module
+//! includes the unchanged examples and guide programs of each release, and generated programs that
+//! use every public item of that release's client.
 
-// These programs are never called, and newer lints and deprecations must not force edits to them.
+// The included programs are only compiled, never called. They must stay exactly as they were
+// released, so lints and deprecation warnings are disabled for them.
 #![allow(dead_code, deprecated, clippy::all, clippy::print_stdout)]
 
 #[rustfmt::skip]

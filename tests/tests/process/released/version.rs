@@ -34,7 +34,8 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Returns what follows `before` in all lines that begin with it, up to a quote or a brace.
+/// Finds the lines of a file that begin with the text `before`. Returns the rest of each line, up
+/// to the first quote or closing brace.
 fn values(path: &str, before: &str) -> Vec<String> {
     let text = read(path);
     let rests = text

@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-/// Returns a cluster whose only broker is stopped, with a copy of a released broker's files as its
-/// data.
+/// Returns a cluster with one stopped broker. That broker's data directory is a copy of the fixture
+/// `name`, which a released version wrote.
 async fn stopped_on(name: &str) -> Cluster {
     let cluster = single_broker().await;
     cluster.kill9(1);
@@ -26,7 +26,8 @@ async fn stopped_on(name: &str) -> Cluster {
     cluster
 }
 
-/// Starts a broker on the files of 0.1.0 and replays the requests that were recorded with them.
+/// Starts a broker on a data directory that version 0.1.0 wrote, and replays the requests that were
+/// recorded for that directory.
 async fn finds_everything(name: &str, key: &str) {
     let cluster = stopped_on(name).await;
     cluster.set_environment(1, &[("PUBSUB_STORAGE_KEY", key)]);
@@ -37,8 +38,9 @@ async fn finds_everything(name: &str, key: &str) {
     }
 }
 
-/// Replays the recorded runs of a released broker. Each run starts with its recorded clock time, so
-/// the result does not depend on today's date.
+/// Starts the current broker on a released broker's data directory, and replays the recorded
+/// requests. The fixture may record several broker starts. Each start uses its recorded clock time,
+/// so the result does not depend on today's date.
 async fn behaves_as_the_release_did(name: &str) {
     let cluster = stopped_on(name).await;
     let kafka = ports::free();
@@ -96,7 +98,8 @@ async fn the_same_holds_for_an_encrypted_data_directory_of_0_3_0_after_a_crash()
     behaves_as_the_release_did("0.3.0/encrypted").await;
 }
 
-/// Accepts every link as a broker of 0.2.0 without a cluster secret does.
+/// Imitates the peer listener of a 0.2.0 broker that has no cluster secret. It accepts the
+/// handshake of every link that another broker opens.
 async fn accept_links_like_0_2_0(listener: TcpListener) {
     const RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\
         upgrade: pubsub-link\r\npubsub-challenge: 0\r\npubsub-newest-kind: 8\r\n\r\n";

@@ -1,4 +1,5 @@
-//! Polls, streams, work queues, offsets and lag.
+//! How transactions appear in the HTTP API: in polls, streams, work queues, committed offsets and
+//! lag.
 
 use super::{CLUSTER, Log, MIXED, WAIT_MAX, offsets};
 use anyhow::ensure;
@@ -25,7 +26,8 @@ impl Log {
             .unwrap()
     }
 
-    /// Returns the offsets in a response of whole batches.
+    /// Requests `path` in the binary batch format, and returns the offsets of the records in the
+    /// response.
     pub(super) async fn in_batches(&self, via: u32, path: &str) -> Vec<u64> {
         let mut rest = self.get_as(via, path, BATCH_MEDIA_TYPE).await.body;
         let mut all = Vec::new();

@@ -16,7 +16,8 @@ pub(super) const UNCOMMITTED: i8 = 0;
 pub(super) const COMMITTED: i8 = 1;
 pub(super) const LATEST: i64 = -1;
 const MAX_TIMESTAMP: i64 = -3;
-/// A wait time that is longer than the test client's timeout.
+/// A fetch wait time, in milliseconds, that is longer than the test client's timeout. A fetch that
+/// waits for this whole time therefore fails the test.
 const FOREVER_MS: i32 = 600_000;
 
 #[derive(Clone, Copy)]
@@ -134,8 +135,8 @@ pub(super) async fn list(
     Ok(from.i64()?)
 }
 
-/// Checks what a consumer of [`Log::mixed`] sees at both isolation levels while two more
-/// transactions interleave.
+/// Adds two interleaved transactions to a log that [`Log::mixed`] created. Checks what a Kafka
+/// consumer sees meanwhile, at both isolation levels.
 async fn check_isolation(log: &Log, kafka: &mut Connection) {
     let topic = &log.topic.name;
     let mut first = log.producer().await;
@@ -205,8 +206,9 @@ async fn check_isolation(log: &Log, kafka: &mut Connection) {
         );
     }
 
-    // This fetch must wait. The open transaction's bytes would satisfy its minimum size, but they
-    // must not count.
+    // This `read_committed` fetch must wait until the open transaction ends. That transaction's
+    // records would be enough to reach the fetch's minimum size, but they are not readable yet, so
+    // they must not count.
     let waiting = fetch(
         kafka,
         topic,

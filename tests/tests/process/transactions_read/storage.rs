@@ -1,4 +1,5 @@
-//! Compaction, retention, backups and the operator's tools.
+//! How transactions interact with compaction, retention, backups and administration commands such
+//! as `pubsub inspect`.
 
 use super::kafka::{ALL, COMMITTED, fetch, list};
 use super::{CLUSTER, Log, MIXED, WAIT_MAX, offsets, record, settings};
@@ -109,8 +110,8 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     cluster.wipe(3);
     log.topic.wait_isr(1, &[1, 2]).await;
     cluster.start_broker(3);
-    // Don't wait for readiness, which requires broker 3 to vote again. This test does not need
-    // that.
+    // Wait only until broker 3 is back in the ISR, not until it is ready. Readiness also requires
+    // that the broker has become a voter again, which this test does not need.
     log.topic.wait_isr(1, &[1, 2, 3]).await;
     log.await_records(&[2, 4, 8]).await;
     log.await_end(9).await;
@@ -207,8 +208,9 @@ async fn a_backup_has_committed_records_and_offsets_only() {
             committed
         );
     }
-    // The log now ends with a transaction marker, which readers never see. A repeated restore must
-    // not wait for that offset to become readable.
+    // Append a transaction, so that the log ends with a transaction marker, and repeat the restore.
+    // Readers never see markers, so the restore would hang if it waited for the last offset to
+    // become readable.
     restored
         .transact(&mut restored.producer().await, 9..10, true)
         .await;

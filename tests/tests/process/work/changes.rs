@@ -106,8 +106,8 @@ async fn dead_letter_headers_that_a_worker_passes_on_do_not_count_in_the_next_to
         dead[0]["headers"]["dead-letter-topic"], invoices.name,
         "{dead:?}"
     );
-    // When a dead letter is republished to its source topic, only the group in which it failed gets
-    // the job again.
+    // Republish a dead letter to the topic that it came from. Only the group in which the job
+    // failed may receive the republished record.
     post(&orders, redriven).await;
     assert_eq!(offsets(&Group::of(&orders).take(1, 10, 10_000).await), [0]);
     assert_eq!(offsets(&mailers.take(1, 10, 10_000).await), [1]);

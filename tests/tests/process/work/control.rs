@@ -1,4 +1,5 @@
-//! Open jobs, retrying now, pause, the concurrency limit, backoff and the total lag.
+//! Tests of the controls of a work queue: listing unfinished jobs, retrying a job immediately,
+//! pausing, the concurrency limit, backoff, and the total lag.
 
 use super::*;
 use pubsub_tests::cluster::process::binary;
@@ -26,7 +27,8 @@ impl Group<'_> {
         json!([total["lag"], total["backlog"], total["paused"]])
     }
 
-    /// Starts a take, runs `wake` once the worker is waiting, and returns the take's response.
+    /// Sends a `/take` request, and runs `wake` once the broker reports that request as waiting for
+    /// jobs. Returns the response to the request.
     async fn woken_by(&self, wake: impl Future<Output = ()>) -> Value {
         let (taken, ()) = tokio::join!(self.take(3, 10, 15_000), async {
             eventually("the worker waits", WAIT_MAX, async || {
@@ -248,7 +250,8 @@ async fn errors_and_settings_survive_kills_and_a_lost_partition_makes_the_lag_un
     while all.len() < 3_000 {
         all.extend(receipts(&group.take(1, 1_000, 15_000).await));
     }
-    // If this reason were stored as JSON once for each job, the total would exceed the maximum
+    // Fail all 3,000 jobs with a reason that becomes long when it is escaped as JSON. If the
+    // coordinator stored the reason separately for each job, its write would exceed the maximum
     // batch size.
     let reason = "\u{1}".repeat(256);
     group
