@@ -32,8 +32,8 @@ const SCRIPT: &str = "PUBSUB_TEST_CONTROL_PLANE";
 pub struct ApiServer {
     kubeconfig: PathBuf,
     dir: PathBuf,
-    /// A helper shell that stops the server when this process exits. `Drop` cannot do that, because
-    /// the server is held in a static.
+    /// A helper shell process that stops the API server when this test process exits. A `Drop`
+    /// implementation would never run, because the server is stored in a static variable.
     _end: Child,
 }
 
@@ -64,7 +64,8 @@ impl ApiServer {
     }
 
     async fn start() -> anyhow::Result<Self> {
-        // This fails only if a provider is already installed, which works equally well.
+        // Ignore the error, which only means that a TLS crypto provider is already installed. Any
+        // provider works here.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = TempDir::with_prefix("pubsub-api-")
             .context("a temporary directory")?
@@ -80,7 +81,8 @@ impl ApiServer {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C in the terminal must not kill the cleanup shell before it has finished.
+            // Run the cleanup shell in its own process group, so that Ctrl-C in the terminal does
+            // not kill it before it has stopped the API server.
             .process_group(0)
             .spawn()
             .context("start what ends the API server")?;
@@ -114,7 +116,8 @@ impl ApiServer {
     /// # Errors
     /// Fails if the API server rejects them.
     pub async fn install(&self) -> anyhow::Result<()> {
-        // Apply the checked-in file with kubectl, as a user would, because YAML parsers differ.
+        // Apply the checked-in CRD file with kubectl, as a user would. This also tests that
+        // kubectl's YAML parser accepts the file, which matters because YAML parsers differ.
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/crd.yaml");
         self.kubectl(&["apply", "--server-side", "-f", &file.display().to_string()])
             .await?;
@@ -127,8 +130,9 @@ impl ApiServer {
                 .context("list")
         })
         .await;
-        // Wait for API discovery too. It lists a new resource only some time after the resource is
-        // served, and kubectl would cache an incomplete list for hours.
+        // Also wait until API discovery lists all the new resource types, which happens some time
+        // after they are served. If kubectl queried discovery too early, it would cache the
+        // incomplete list for hours.
         eventually("kubectl knows all kinds", TOPIC_DEADLINE, async || {
             let listed = self
                 .kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"])
@@ -206,7 +210,8 @@ impl ApiServer {
         let cache = std::env::var("PUBSUB_K8S_CACHE")
             .unwrap_or_else(|_| format!("{home}/.cache/pubsub/k8s"));
         let mut command = tokio::process::Command::new(format!("{cache}/bin/kubectl"));
-        // Use a separate cache directory, because an earlier server may have used the same port.
+        // Give kubectl a cache directory for this API server only. kubectl keys its cache by the
+        // server's address, and an earlier test server may have used the same port.
         command
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
@@ -293,7 +298,8 @@ impl Space {
         Ok(())
     }
 
-    /// Waits until a condition of a Topic has a status and a reason, for the present generation.
+    /// Waits until the condition `type_` of the Topic `name` has the given status and reason, and
+    /// describes the Topic's current generation.
     pub async fn until(&self, name: &str, type_: &str, status: &str, reason: &str) -> Topic {
         let what = format!("{type_} of {name} is {status} because of {reason}");
         eventually(&what, 3 * TOPIC_DEADLINE, async || {
@@ -425,15 +431,16 @@ impl Operator {
     /// If the operator cannot be started.
     pub fn start(space: &Space, name: &str, brokers: &[String], extra: &[(&str, &str)]) -> Self {
         let port = ports::free().port();
-        // Use a unique directory, because it is removed when the operator stops, and another
-        // operator may have the same name.
+        // Give each operator a unique directory. The directory is removed when the operator stops,
+        // so two operators with the same name must not share it.
         let dir = space.server.dir().join(crate::cluster::topic::unique(name));
         std::fs::create_dir_all(&dir).expect("a directory for the operator");
         let watchdog: Arc<Watchdog> = Watchdog::start(&dir).expect("the watchdog starts");
         let brokers = brokers.join(",");
         let port_text = port.to_string();
         let kubeconfig = space.server.kubeconfig.display().to_string();
-        // If a variable appears twice, the last value wins.
+        // `extra` comes after the default variables, so that it can override them. If a variable
+        // appears twice, the last value wins.
         let variables: Vec<(String, String)> = [
             ("KUBECONFIG", kubeconfig.as_str()),
             ("POD_NAME", name),

@@ -10,7 +10,7 @@ pub trait Brokers: Debug + Send + Sync {
     /// Returns the base address of a broker's client listener.
     fn url(&self, id: u32) -> String;
 
-    /// Returns a number that distinguishes one run of a broker from the next, if the broker is
-    /// running and the number is known.
+    /// Returns a number that changes each time the broker is restarted. Returns `None` if the
+    /// broker is not running or the number is unknown.
     fn run_of(&self, id: u32) -> Option<u32>;
 }

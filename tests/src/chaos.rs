@@ -1,10 +1,14 @@
-//! Chaos tests: named, seeded schedules inject faults into real processes under load.
+//! Chaos tests, which inject faults into real processes under load. Each named sequence of faults
+//! is called a schedule.
 //!
-//! Each run has its own cluster and a workload of publishers, group members, readers of every
-//! replica and administrators. Their responses go into one history ([`crate::history`]). After the
-//! schedule has injected its faults, everything is healed, the cluster settles, and the history is
-//! checked against the final state. The seed determines a schedule's choices and the order of
-//! schedules, but not how the processes react.
+//! Each run of a schedule has its own cluster. It also has a workload of publishers, group members,
+//! readers of every replica, and administrators. The responses that these clients receive go into
+//! one history ([`crate::history`]). After the schedule has injected its faults, all faults are
+//! removed and the cluster gets time to recover. The history is then checked against the cluster's
+//! final state.
+//!
+//! A seed determines a schedule's random choices and the order of schedules, but not how the
+//! processes react.
 
 mod changes;
 mod discovery;
@@ -49,8 +53,8 @@ pub struct Options {
     pub keep: PathBuf,
 }
 
-/// Runs schedules until the time has elapsed or `interrupted` becomes true. The run in progress is
-/// still checked.
+/// Runs fault schedules until `options.duration` has elapsed or `interrupted` becomes true. A run
+/// that is in progress at that moment still has its results checked.
 ///
 /// # Errors
 /// Fails if the harness itself cannot continue.
@@ -82,7 +86,8 @@ pub async fn run(
                 }
                 return Ok(report);
             }
-            // A schedule that is rerun with the same name and seed makes the same choices.
+            // The seed depends only on the round and not on the other schedules. Rerunning this
+            // schedule alone with the printed seed therefore repeats its random choices.
             let seed = options.seed + round;
             eprintln!("== {} with seed {seed}: {}", schedule.name, schedule.what);
             let run = one(schedule, seed, options, &mut interrupted).await?;
@@ -139,7 +144,8 @@ pub async fn one(
     )
 }
 
-/// Checks the history of a finished run. `repeat` is the command that repeats it.
+/// Checks the history of a finished run for violations. `repeat` is the command line that
+/// reproduces the run.
 fn judge(
     mut run: Run,
     settled: &settle::Settled,

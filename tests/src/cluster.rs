@@ -1,4 +1,4 @@
-//! A cluster of real processes on loopback, with the means to break it.
+//! A test cluster of real processes on the loopback interface, with methods that inject faults.
 
 pub mod await_condition;
 pub mod life;
@@ -40,19 +40,20 @@ const LOG_LINES: usize = 60;
 pub struct BrokerLayout {
     /// The broker's id.
     pub id: u32,
-    /// Its client listener.
+    /// The address of the broker's client listener.
     pub http: SocketAddr,
-    /// Its peer listener.
+    /// The address of the broker's peer listener.
     pub peer: SocketAddr,
-    /// Its Kafka listener, open if [`Settings::kafka`] is set.
+    /// The address of the broker's Kafka listener, which is open only if [`Settings::kafka`] is
+    /// set.
     pub kafka: SocketAddr,
-    /// The advertised URL of its client listener.
+    /// The advertised URL of the broker's client listener.
     pub api_base: String,
-    /// The advertised URL of its peer listener.
+    /// The advertised URL of the broker's peer listener.
     pub peer_base: String,
-    /// Its data directory.
+    /// The broker's data directory.
     pub data: PathBuf,
-    /// Its log.
+    /// The broker's log file.
     pub log: PathBuf,
 }
 
@@ -331,10 +332,11 @@ impl Cluster {
         broker.process = Some(process);
     }
 
-    /// Starts a broker process with any layout, without adding it to the cluster's list.
+    /// Starts a broker process with the addresses and files in `place`. The process is not added to
+    /// the cluster's list of brokers, so the caller manages it.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the process cannot be started.
     pub fn start_process(&self, place: &BrokerLayout, variables: &[(String, String)]) -> Process {
         let name = format!("broker {}", place.id);
         let (mut program, mut arguments) = match &self.settings.program {

@@ -6,7 +6,8 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-/// The time limit for a search. A search that exceeds it does not count as checked.
+/// The time limit for a search, in seconds. A search that exceeds the limit is reported as
+/// unfinished, and its check does not pass.
 const SEARCH_SECONDS_MAX: u64 = 100;
 
 /// What a search found.
@@ -166,8 +167,9 @@ where
     }
 }
 
-/// Replays the steps that are still possible, and returns them up to the one that violates the
-/// property.
+/// Replays a trace from the initial state, skipping any step that is not possible at its turn.
+/// Returns the steps that were performed until the property `law` was violated, or `None` if it was
+/// never violated.
 fn replay<M>(model: &M, trace: &[M::Action], law: &Property<M>) -> Option<Vec<M::Action>>
 where
     M: Model,

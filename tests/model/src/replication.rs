@@ -1,10 +1,16 @@
 //! A model of one partition's replication, as in `core/src/partition` and
 //! `core/src/control/policy.rs`.
 //!
-//! The controller is one atomic register that may elect any in-sync replica at any moment. The
-//! election model covers the controller's own safety. Messages are kept forever. A request carries
-//! the whole log, whereas the real code finds the divergence point and sends a suffix. Writes are
-//! synced immediately. Sources: KIP-101, KIP-279, KIP-903, KIP-966.
+//! The model makes these simplifications:
+//!
+//! - The controller is one atomic register that may elect any in-sync replica at any moment. The
+//!   election model covers the controller's own safety.
+//! - Messages are kept forever.
+//! - A replication request carries the whole log. The real code finds the point where the logs
+//!   diverge and sends only the rest.
+//! - Writes are synced immediately.
+//!
+//! Sources: KIP-101, KIP-279, KIP-903, KIP-966.
 
 pub use self::state::*;
 use stateright::{Model, Property};
@@ -14,7 +20,7 @@ const MIN_ISR: u32 = 2;
 
 mod state;
 
-/// The rule that a variant weakens.
+/// Selects the protocol rule that a variant of the model deliberately breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// Nothing is weakened.
@@ -34,7 +40,7 @@ pub enum Rule {
     ResumeLeaderEpoch,
 }
 
-/// A rule set with its bounds.
+/// The replication model: a variant of the protocol's rules, and the bounds of the search.
 #[derive(Clone, Debug)]
 pub struct Replication {
     pub rule: Rule,
@@ -106,7 +112,7 @@ impl Replication {
         }
     }
 
-    /// A broker learns the newest image.
+    /// Lets broker `me` apply the controller's newest metadata for the partition.
     fn learn(&self, state: &mut State, me: usize) {
         let entry = state.entry.clone();
         let replica = &mut state.replicas[me];
@@ -199,8 +205,9 @@ impl Replication {
         Some(())
     }
 
-    /// The controller registers a broker's new process. The process never resumes leading in its
-    /// old epoch, and a broker whose volume was wiped is removed from the ISR.
+    /// Lets the controller register the new process of a restarted broker. If the broker was the
+    /// leader, it does not resume leading in its old epoch. If its volume was wiped, it is removed
+    /// from the ISR.
     fn register(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
         let entry = &mut state.entry;
@@ -276,7 +283,8 @@ impl Replication {
         Some(())
     }
 
-    /// A leader learns how far a follower's synced log is proven to match.
+    /// Lets the leader handle a follower's acknowledgement, which states up to which offset the
+    /// follower's synced log matches the leader's log.
     fn matched(&self, state: &mut State, me: usize, message: &Message) -> Option<()> {
         let Message::Matched {
             leader_epoch,
@@ -334,8 +342,9 @@ impl Replication {
         }
     }
 
-    /// Performs the first steps in advance to shorten the search. Replica 2 leaves the ISR, then a
-    /// record is committed.
+    /// Returns the state after a fixed opening sequence, so that the search does not have to find
+    /// that sequence. First replica 2 leaves the ISR, and then the other two replicas commit a
+    /// record.
     fn committed_by_two(&self, mut state: State) -> Option<State> {
         for step in [Step::Learn(0), Step::Publish(0), Step::Wish(0, 2)] {
             state = self.next_state(&state, step)?;

@@ -147,7 +147,8 @@ async fn main() -> anyhow::Result<ExitCode> {
                 std::process::exit(130);
             }
         }
-        // Keep the sender alive. If it were dropped, every run would appear interrupted.
+        // Never return, so that the sender of the interrupt signal is not dropped. Every run would
+        // treat a dropped sender as an interruption.
         std::future::pending::<()>().await;
     });
 

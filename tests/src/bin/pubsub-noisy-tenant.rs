@@ -27,17 +27,19 @@ use tokio::time::{Instant, interval, sleep};
 const PARTITIONS: u32 = 3;
 const NOISY_CONNECTIONS: u32 = 12;
 const NOISY_RECORD_BYTES: u32 = 32 << 10;
-/// Records that the noisy application queues for its connections. It drops further ones.
+/// The maximum number of records that the noisy tenant's application queues for its connections.
+/// When the queue is full, further records are dropped.
 const NOISY_QUEUE: usize = 64;
 const QUIET_RECORD_BYTES: usize = 1 << 10;
 const QUIET_PAUSE: Duration = Duration::from_millis(3);
 const ALONE: Duration = Duration::from_secs(5);
-/// The initial phase of the noisy tenant's load, in which it uses up its burst allowance and is
-/// then throttled to make up for it. This phase is included in the latency measurement, but not in
-/// the measured rates.
+/// The duration of the first phase of the noisy tenant's load. In this phase the tenant publishes a
+/// burst above its quota, and is then throttled to compensate. The quiet tenant's latencies are
+/// measured during this phase too, but the noisy tenant's rates are not.
 const BURST: Duration = Duration::from_secs(4);
-/// How long the noisy tenant's rates are measured. Brokers learn of each other's usage up to a
-/// second late, so the stored rate is accurate only over several seconds.
+/// How long the noisy tenant's publish rates are measured. Brokers learn of each other's usage up
+/// to a second late, so the rate at which they accept records matches the quota only when averaged
+/// over several seconds.
 const STEADY: Duration = Duration::from_secs(6);
 /// Time for brokers to finish the pending requests of closed Kafka connections.
 const SETTLE: Duration = Duration::from_secs(1);
@@ -61,7 +63,8 @@ struct Args {
 /// One tenant's connection in either protocol.
 struct Publisher {
     team: Team,
-    /// Which broker or partition it uses next.
+    /// Selects the broker (over HTTP) or the partition (over Kafka's protocol) that the next
+    /// publish goes to.
     turn: u32,
     bytes: usize,
     kafka: Option<(Connection, i32, Bytes)>,
@@ -130,8 +133,9 @@ async fn latencies(team: &Team, duration: Duration) -> anyhow::Result<[f64; 2]> 
     Ok(tokio::try_join!(p99(PROTOCOLS[0]), p99(PROTOCOLS[1]))?.into())
 }
 
-/// Returns the quiet tenant's p99 latencies during noise, and the noisy tenant's offered and stored
-/// rates as multiples of its quota.
+/// Runs the noisy tenant's load, and returns two pairs. The first pair has the quiet tenant's p99
+/// latencies over HTTP and over Kafka's protocol. The second pair has the rate that the noisy
+/// tenant tried to publish and the rate that the brokers stored, both as multiples of its quota.
 async fn with_noise(
     quiet: &Team,
     noisy: &Team,
@@ -156,8 +160,10 @@ async fn with_noise(
             Ok(())
         });
     }
-    // Brokers stop reading from throttled Kafka connections, which then cannot send. So for Kafka,
-    // the offered load is measured as the records that the application tries to queue.
+    // Over HTTP, the offered load is the number of records sent. Over Kafka's protocol, it is the
+    // number of records that the application generates. Counting sent records would understate the
+    // Kafka load, because brokers stop reading from a throttled connection, which blocks the
+    // sender.
     let offered = if protocol == "Kafka" {
         Arc::clone(&generated)
     } else {
@@ -228,9 +234,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     )
     .await;
     latencies(&quiet, SETTLE).await?;
-    // One list per protocol of the noisy tenant, with one entry per round. An entry holds the
-    // factors by which the quiet tenant's HTTP and Kafka latencies grew, the offered rate and the
-    // stored rate.
+    // The results have one list for each protocol that the noisy tenant uses, with one entry per
+    // round. Each entry has four numbers: the growth factor of the quiet tenant's HTTP latency, the
+    // same factor for its Kafka latency, the rate that the noisy tenant offered, and the rate that
+    // the brokers stored.
     let mut results = [Vec::new(), Vec::new()];
     for round in 1..=rounds {
         let alone = latencies(&quiet, ALONE).await?;

@@ -59,8 +59,8 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
             );
             world.cluster.kill9(away);
             insist(world, CHURNED, &Change::Delete).await?;
-            // Restart the broker before recreating the topic, so that the topic gets its default of
-            // three replicas. Until then only two brokers are running.
+            // Restart the killed broker before recreating the topic. With only two brokers running,
+            // the topic would not get its default of three replicas.
             world.fault(format!("start broker {away}"), None);
             world.cluster.start_broker(away);
             insist(world, CHURNED, &Change::Create).await?;
@@ -71,8 +71,9 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Returns a topic's replicas, its leaders (which cannot be removed), and the brokers that are in
-/// sync for all partitions.
+/// Returns three lists of brokers for a topic: the brokers that hold its replicas, the brokers that
+/// lead its partitions, and the brokers that are in sync for all of its partitions. The leaders are
+/// listed because a leader's replica cannot be removed.
 async fn replicas(world: &World, topic: &str) -> anyhow::Result<(Vec<u32>, Vec<u32>, Vec<u32>)> {
     let seen = world
         .get_json(world.controller().await?, &format!("/admin/topics/{topic}"))
@@ -153,8 +154,8 @@ pub(super) async fn replication_factor(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds two brokers with replicas, then drains and stops them. Leaders and followers among the
-/// current brokers are killed after each phase.
+/// Adds two brokers and gives them replicas, and later drains and stops both again. After each of
+/// these two phases, the schedule kills and restarts a few randomly chosen brokers.
 pub(super) async fn scale(world: &World) -> anyhow::Result<()> {
     for id in ADDED {
         world.fault(format!("add broker {id}"), None);
@@ -187,8 +188,8 @@ pub(super) async fn scale(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a broker from the cluster. It first removes the broker's replica of the main topic, then
-/// drains the broker, and stops it once it is empty.
+/// Removes a broker from the cluster. The steps are to remove the broker's replica of the topic
+/// `ORDERS`, to drain the broker, and to stop the broker once it holds no replicas.
 async fn leave(world: &World, id: u32) -> anyhow::Result<()> {
     let stays = world.pick(&[1, 2, 3])?;
     world.fault(
@@ -266,8 +267,8 @@ async fn post(world: &World, path: &str) -> anyhow::Result<Value> {
     }
 }
 
-/// Waits until every replica of the main topic is in sync again. Unlike `World::whole`, it does not
-/// require all brokers to be running.
+/// Waits until every replica of the topic `ORDERS` is in sync again. Unlike `World::whole`, this
+/// does not require all brokers to be running.
 async fn in_sync_where_they_run(world: &World) -> anyhow::Result<()> {
     within(
         &format!("every replica of {ORDERS} is in sync"),

@@ -1,5 +1,5 @@
-//! Faults of the discovery service: it is down, loses its state, or receives false registrations.
-//! Brokers find each other only through discovery.
+//! Chaos schedules in which the discovery service is down, loses its state, or receives false
+//! registrations. In these schedules, brokers can find each other only through discovery.
 
 use super::kills::{kill, kill_all};
 use super::world::World;

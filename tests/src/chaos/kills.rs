@@ -4,7 +4,7 @@ use super::world::{World, orders};
 use anyhow::Context;
 use std::time::Duration;
 
-/// Repetitions of a fault that hits one broker.
+/// How many times a schedule repeats a fault that affects a single broker.
 const ROUNDS: usize = 3;
 
 /// Kills a broker, waits until publishers make progress without it, and starts it again.

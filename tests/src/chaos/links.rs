@@ -27,8 +27,8 @@ async fn cut(world: &World, what: &str, links: Vec<Link>) -> anyhow::Result<()> 
     world.whole().await
 }
 
-/// Returns the part of a description before the first number, which is the same for all cuts of one
-/// kind.
+/// Returns the text of a link cut's description up to the first digit. This strips the broker ids,
+/// so all cuts of the same kind yield the same text.
 fn kind(what: &str) -> &str {
     what.split(|c: char| c.is_ascii_digit())
         .next()
@@ -43,8 +43,8 @@ fn to_and_from(one: u32, others: &[u32]) -> Vec<Link> {
         .collect()
 }
 
-/// Returns a partition leader that is not the controller, and the controller. If the controller
-/// leads all partitions, any other broker is returned in place of the leader.
+/// Returns the ids of two different brokers: a partition leader, and the controller. If the
+/// controller leads all partitions, the first id is that of any other broker.
 async fn leader_and_controller(world: &World) -> anyhow::Result<(u32, u32)> {
     let controller = world.controller().await?;
     for place in world.places() {

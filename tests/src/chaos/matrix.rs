@@ -1,8 +1,9 @@
-//! The fault matrix: each partial fault of one broker, in each role, on three and five brokers.
-//! Each such combination is a cell.
+//! The fault matrix, which tests every combination of a partial fault, the role of the faulty
+//! broker, and a cluster size of three or five brokers. Each combination is called a cell.
 //!
-//! Unlike a schedule, a cell checks the cluster while the fault lasts. The cluster must keep
-//! serving, its clients must fail over, and it must report the faulty broker and the cause.
+//! A chaos schedule is checked after its faults have ended, whereas a cell checks the cluster while
+//! the fault is still active. The cluster must keep serving, clients must fail over, and the
+//! cluster must report the faulty broker and the cause.
 
 mod alerts;
 mod checks;
@@ -24,10 +25,11 @@ use programs::{Clients, Programs};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long after the start of a fault the cluster must serve again.
+/// The maximum time from the start of a fault until the cluster serves requests again.
 const RECOVERY: Duration = Duration::from_secs(15);
 
-/// One fault of one broker.
+/// One test case of the fault matrix: a fault, the role of the faulty broker, and the size of the
+/// cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Cell {
     fault: Fault,
@@ -105,8 +107,8 @@ impl Cell {
         let programs =
             Programs::start(&world, clients, roles.leader, roles.broker(self.role)).await?;
 
-        // Determine the roles again, because starting the clients can cause an election on a busy
-        // machine.
+        // Determine the brokers' roles again. On a busy machine, starting the clients can overload
+        // the brokers and cause an election, which changes the roles.
         world.whole().await?;
         let roles = Roles::of(&world).await?;
         world.note(format!("{roles:?}"));
@@ -142,7 +144,8 @@ impl Cell {
     }
 }
 
-/// A light load, so that pauses are caused by the cluster rather than by an overloaded machine.
+/// Returns the cluster and workload settings for the fault matrix. The load is light, so that any
+/// pause in service is caused by the cluster and not by an overloaded machine.
 fn shape() -> Shape {
     Shape {
         pairs: false,

@@ -1,5 +1,5 @@
-//! Reports of chaos runs, in Markdown and JSON. They describe the kind of machine, but do not
-//! identify it.
+//! Reports of chaos runs, in Markdown and JSON. A report includes the test machine's processor
+//! count, memory and operating system, but nothing that identifies the machine.
 
 use super::world::RETRY;
 use crate::cluster::await_condition::timeout_scale;
@@ -16,13 +16,13 @@ pub type Counts = BTreeMap<&'static str, usize>;
 /// The results of one run of one schedule.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
-    /// The schedule.
+    /// The name of the schedule.
     pub schedule: String,
     /// The seed for the schedule's random choices.
     pub seed: u64,
     /// The reason why the schedule was skipped, or `None` if it ran.
     pub skipped: Option<String>,
-    /// From the start of the cluster to the last read.
+    /// The duration of the run in milliseconds, from the start of the cluster to the last read.
     pub took_ms: Ms,
     /// Operation counts by kind and outcome.
     pub operations: BTreeMap<&'static str, Counts>,
@@ -34,17 +34,20 @@ pub struct Run {
     pub longest_of_all_ms: Ms,
     /// The pauses that each measured fault caused.
     pub costs: Vec<Cost>,
-    /// By kind of fault: the longest pause of any publisher before the next fault.
+    /// For each kind of fault, the percentiles of the longest time that any single publisher went
+    /// without an acknowledgement, between a fault and the next fault.
     pub pauses: BTreeMap<String, Percentiles>,
-    /// By kind of fault: the longest period in which no publisher was served.
+    /// For each kind of fault, the percentiles of the longest period in which no publisher at all
+    /// got an acknowledgement.
     pub service: BTreeMap<String, Percentiles>,
     /// The time from healing all faults until the cluster was healthy and all clients were served.
     pub recovered_ms: Option<Ms>,
-    /// The number of records that the long readers read, including repeated reads.
+    /// The total number of records read by the readers that repeatedly read all records. A record
+    /// counts each time that it is read.
     pub read_again: u64,
     /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,
-    /// Remarks of the schedule.
+    /// Free-form notes that the schedule recorded for the report.
     pub notes: Vec<String>,
     /// Rules that were broken.
     pub violations: Vec<Violation>,
@@ -190,7 +193,7 @@ impl Machine {
     }
 }
 
-/// Everything that one invocation did.
+/// The results of all runs in one invocation of `pubsub-chaos`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// Version of Pubsub.

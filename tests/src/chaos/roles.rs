@@ -44,9 +44,9 @@ impl Way {
     }
 }
 
-/// The roles that are each killed the requested number of times. A broker that is both leader and
-/// controller is not in this list, because that combination depends on the elections. Kills of such
-/// a broker are counted separately.
+/// The roles in which brokers are killed, each the requested number of times. `LeaderAndController`
+/// is not listed, because the test cannot control whether elections give one broker both roles.
+/// Kills of such a broker are counted separately.
 const ROLES: [Role; 3] = [Role::Leader, Role::Controller, Role::Follower];
 
 /// Kills each role `times` times with each of the two signals.
@@ -74,8 +74,8 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
                 .into_iter()
                 .filter(|id| left(&role_of(*id)) && role_of(*id) != Role::LeaderAndController)
                 .collect();
-            // If no broker has one of the roles that still need kills, kill the broker that is both
-            // leader and controller, so that these roles are reassigned.
+            // Pick a broker whose role still needs more kills. If there is none, one broker is both
+            // leader and controller. Kill that broker, so that the two roles are reassigned.
             let victim = world.pick(&wanted).unwrap_or(leader);
             let role = role_of(victim);
             let key = (way, role);
@@ -130,8 +130,8 @@ async fn kill(
     Ok(began)
 }
 
-/// Returns how long it took after `began` until another broker reported a leader other than
-/// `victim`.
+/// Waits until another broker reports that `victim` no longer leads the partition and a different
+/// broker does. Returns the time since `began`, in milliseconds.
 async fn moved_on(world: &World, place: &Place, victim: u32, began: Ms) -> anyhow::Result<Ms> {
     let rest = world.cluster.others(victim);
     loop {

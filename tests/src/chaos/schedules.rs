@@ -7,14 +7,14 @@ use std::pin::Pin;
 /// The future of a running schedule.
 pub type Running<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 
-/// One way to break a cluster.
+/// A named sequence of faults that a chaos run injects into a cluster.
 #[derive(Clone, Copy)]
 pub struct Schedule {
-    /// Its name on the command line.
+    /// The schedule's name on the command line.
     pub name: &'static str,
-    /// What it does.
+    /// A description of the faults that the schedule injects.
     pub what: &'static str,
-    /// The cluster that it needs.
+    /// Returns the cluster and workload that the schedule needs.
     pub shape: fn() -> Shape,
     /// Runs the schedule. `times` is how often `kill-each-role` kills each role.
     pub run: for<'a> fn(&'a World, times: usize) -> Running<'a>,
@@ -78,8 +78,8 @@ fn churned() -> Shape {
     }
 }
 
-/// One partition and a light load, so that pauses are caused by the cluster rather than by an
-/// overloaded machine.
+/// Returns a cluster for measuring pauses. It has one partition and a light load, so that any pause
+/// is caused by the cluster and not by an overloaded machine.
 fn measured() -> Shape {
     Shape {
         partitions: 1,
@@ -100,7 +100,8 @@ macro_rules! schedule {
     };
 }
 
-/// Kills each role many times. It takes long and is run only when asked for by name.
+/// The schedule that kills the leader, the controller and a follower many times each. It takes a
+/// long time, so it runs only when it is requested by name.
 pub const EACH_ROLE: Schedule = Schedule {
     name: "kill-each-role",
     what: "kills the leader, the controller and a follower many times each, by SIGKILL and by SIGTERM, and measures how long publishers wait",

@@ -11,7 +11,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a group may take to finish everything once publishers have stopped.
+/// How long a consumer group may take to consume all remaining records after the publishers have
+/// stopped.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How a run ended.
@@ -70,7 +71,7 @@ pub(super) async fn heal(world: &World) {
     cluster.proxies().heal();
     if world.shape.volume_mib.is_some() {
         for id in cluster.ids() {
-            // These fail harmlessly if the volume is not frozen or not filled.
+            // Ignore errors, which only mean that the volume was not frozen or not filled.
             let _ = cluster.volume(id, |volume| volume.thaw());
             let _ = cluster.volume(id, |volume| volume.clear());
         }
@@ -244,7 +245,8 @@ async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, P
     Ok(read)
 }
 
-/// Records a violation for each nonzero alarm counter and each panic.
+/// Records a violation for each broker whose `pubsub_alarms_total` metric is not zero, and for each
+/// panic of a broker.
 async fn check_alarms(world: &World) {
     for id in world.running() {
         let url = format!("{}/metrics", world.cluster.url(id));
@@ -270,8 +272,9 @@ async fn check_alarms(world: &World) {
     }
 }
 
-/// Adds the controller epochs from the brokers' logs to the history, because the tasks that poll
-/// the brokers may have missed a short epoch.
+/// Searches the brokers' logs for the epochs in which each broker became controller, and adds them
+/// to the history. The tasks that poll the brokers record these epochs too, but can miss an epoch
+/// that was short.
 fn claims_in_logs(world: &World, history: &mut History) {
     for id in world.cluster.ids() {
         let log = world.cluster.whole_log(id);

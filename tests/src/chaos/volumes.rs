@@ -39,8 +39,9 @@ pub(super) async fn leader_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.leader(&orders()).await?], "leader").await
 }
 
-/// Deletes the controller's volume, and waits until the broker has regained its vote. That takes a
-/// while, and no other voter may lose its volume in the meantime.
+/// Deletes the controller's volume, and waits until that broker is a voter again. A broker with a
+/// new volume regains its vote only after a while. The wait is needed because no other voter may
+/// lose its volume during that time.
 pub(super) async fn voter_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.controller().await?], "voter, the controller").await?;
     voters_whole(world).await
@@ -53,7 +54,7 @@ pub(super) async fn two_voters_lost(world: &World) -> anyhow::Result<()> {
     voters_whole(world).await
 }
 
-/// Waits until every founder votes again.
+/// Waits until every founding broker is a voter again.
 async fn voters_whole(world: &World) -> anyhow::Result<()> {
     let deadline = crate::cluster::await_condition::scaled(Duration::from_secs(120));
     crate::cluster::await_condition::within("every founder votes", deadline, async || {
@@ -163,7 +164,8 @@ pub(super) async fn swapped(world: &World) -> anyhow::Result<()> {
     world.whole().await
 }
 
-/// Fills a volume in two steps: first to below the broker's free space reserve, then completely.
+/// Fills a broker's volume in two steps. The first step leaves less free space than the broker's
+/// configured minimum, and the second step fills the volume completely.
 async fn fill(world: &World, victim: u32, role: &str) -> anyhow::Result<()> {
     world.fault(
         format!("volume of broker {victim} ({role}) nearly full"),
@@ -255,7 +257,8 @@ pub(super) async fn wrong_clocks(world: &World) -> anyhow::Result<()> {
         world.whole().await?;
         world.progress().await?;
     }
-    // Kill each broker in turn, so that leadership moves and each wrong clock stamps records.
+    // Kill each broker in turn, so that leadership moves among the brokers. Each broker with a
+    // wrong clock thereby gets to assign timestamps to records.
     for id in world.cluster.ids() {
         world.fault(
             format!("kill -9 broker {id} and start it with a right clock"),

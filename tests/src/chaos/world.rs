@@ -26,24 +26,26 @@ use std::time::Duration;
 pub const RETRY: Retry = Retry::SameSequence;
 /// The main topic of the workload. It is replicated so that it survives the loss of one volume.
 pub const ORDERS: &str = "orders";
-/// A topic with two replicas that accepts writes with only one.
+/// A topic with two replicas. It still accepts writes when only one replica is in sync.
 pub const PAIRS: &str = "pairs";
 /// A topic that is repeatedly deleted and recreated.
 pub const CHURNED: &str = "churned";
 /// The group that reads [`ORDERS`].
 pub const GROUP: &str = "readers";
-/// The group whose workers take single records of [`ORDERS`].
+/// The name of the group that consumes [`ORDERS`] as a work queue, in which workers take individual
+/// records.
 pub static WORKERS: LazyLock<String> = LazyLock::new(|| group_beside_readers("workers"));
 /// The topic for clients that run as separate processes. Their records are not in the history.
 pub const EXTERNAL: &str = "external";
 /// The number of workers in the `WORKERS` group.
 const WORKERS_COUNT: usize = 2;
-/// The delay between an acknowledgement and a publisher's next request. It leaves the machine
-/// enough CPU for elections.
+/// How long a publisher waits after an acknowledgement before it sends its next request. The pause
+/// keeps the publishers from using all of the machine's CPU, which the brokers need for elections.
 const PUBLISHER_PAUSE: Duration = Duration::from_millis(15);
 /// How long a publisher waits for a response before it tries another broker.
 const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of acknowledged records per publisher that counts as progress.
+/// How many more records each publisher must have acknowledged before the cluster counts as making
+/// progress.
 const PROGRESS: usize = 8;
 /// How long the cluster may take to resume serving, at a timeout scale of 1.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(30);
@@ -95,7 +97,8 @@ impl Default for Shape {
     }
 }
 
-/// The cluster, its workload, and what was done to it.
+/// Everything that belongs to one chaos run: the cluster, its workload, and the record of the
+/// faults and changes that were applied.
 #[derive(Debug)]
 pub struct World {
     pub cluster: Arc<Cluster>,
@@ -103,15 +106,17 @@ pub struct World {
     pub stage: Stage,
     /// Kind of cluster.
     pub shape: Shape,
-    /// For requests of the schedule itself.
+    /// The HTTP client for the requests that the fault schedule sends, as opposed to those of the
+    /// workload.
     pub http: Http,
     pub(super) writers: Crew,
     pub(super) readers: Crew,
     own: Mutex<Own>,
 }
 
-/// State of the schedule itself, as opposed to the workload: its random number generator, its own
-/// history and its notes.
+/// The state of the fault schedule, as opposed to the state of the workload. It holds the
+/// schedule's random number generator, the events that the schedule recorded, and its notes for the
+/// report.
 #[derive(Debug)]
 struct Own {
     rng: Rng,
@@ -219,7 +224,8 @@ impl World {
             } else {
                 places[number % places.len()].clone()
             };
-            // One publisher sends batches of several records.
+            // Publisher 1 sends batches of four records, and all other publishers send single
+            // records.
             let batch = if number == 1 { 4 } else { 1 };
             let pause = if self.shape.partial_faults {
                 4 * PUBLISHER_PAUSE
@@ -278,8 +284,9 @@ impl World {
         }
     }
 
-    /// Starts `readers` readers on each broker that repeatedly read all records. Also measures the
-    /// size of SQLite's write-ahead logs, because such readers may block checkpoints.
+    /// Starts `readers` readers on each broker that repeatedly read all records. Also starts to
+    /// measure the size of SQLite's write-ahead logs. Such readers may block SQLite's checkpoints,
+    /// which would make those logs grow.
     pub(super) fn read_at_length(&mut self, readers: usize) {
         for broker in self
             .cluster
@@ -302,7 +309,8 @@ impl World {
         ));
     }
 
-    /// Starts a watcher for a broker, and a reader of its replicas.
+    /// Starts two tasks for a broker. One task polls the broker's view of the cluster, and the
+    /// other reads the records of the broker's own replicas.
     fn watch(&mut self, broker: u32) {
         let from = From::Own(broker);
         let stop = self.readers.stop.clone();
@@ -332,8 +340,9 @@ impl World {
         self.own().rng.pick(ids).context("nobody to pick")
     }
 
-    /// Records a fault that is about to be injected. If `kind` is given, the pauses that the fault
-    /// causes are aggregated with those of other faults of that kind.
+    /// Records a fault that is about to be injected. If `kind` is given, the report measures how
+    /// long the fault interrupts publishing, and combines the measurements of all faults of the
+    /// same kind.
     pub fn fault(&self, what: impl Into<String>, kind: Option<&str>) {
         let what = what.into();
         let at = self.stage.clock.now();
@@ -529,9 +538,12 @@ impl World {
         .await
     }
 
-    /// Waits until every broker runs, is ready, and sees a healthy cluster: a controller, all
-    /// brokers alive, leaders, all replicas in sync. It does not wait for brokers to regain their
-    /// votes, which takes half a minute.
+    /// Waits until every broker is running, is ready, and reports a healthy cluster. In a healthy
+    /// cluster there is a controller, all brokers are alive, every partition has a leader, and all
+    /// replicas are in sync.
+    ///
+    /// This does not wait until brokers that lost their vote are voters again, which takes half a
+    /// minute.
     ///
     /// # Errors
     /// Reports what is still missing at the deadline.
@@ -564,12 +576,14 @@ impl World {
     }
 }
 
-/// Returns the partition of [`ORDERS`] that schedules use when they need a leader to break.
+/// Returns partition 0 of [`ORDERS`]. Schedules that inject a fault into a partition leader use
+/// this partition's leader.
 pub fn orders() -> Place {
     Place::of(ORDERS, 0)
 }
 
-/// Returns a group name that has the same coordinator as [`GROUP`], so that one fault hits both.
+/// Returns a group name that starts with `prefix` and has the same coordinator as [`GROUP`]. A
+/// fault of that coordinator then affects both groups.
 pub(super) fn group_beside_readers(prefix: &str) -> String {
     let partition = |group: &str| partition_of_key(group.as_bytes(), GROUP_PARTITIONS);
     let mut names = (0..1_000).map(|number| format!("{prefix}{number}"));

@@ -1,5 +1,4 @@
-//! Checks that SQLite's write-ahead logs stay bounded in size. The brokers must ensure that
-//! themselves.
+//! Checks that the brokers keep the size of SQLite's write-ahead logs bounded.
 
 use crate::cluster::Cluster;
 use crate::history::History;

@@ -19,8 +19,8 @@ pub fn scaled(duration: Duration) -> Duration {
     duration * timeout_scale()
 }
 
-/// Sleeps to let a fault last. Do not use it to wait for a condition, which is what [`eventually`]
-/// is for.
+/// Sleeps for `duration`, multiplied by the timeout scale, so that an injected fault stays active
+/// for that long. To wait for a condition, use [`eventually`] instead.
 pub async fn fault_lasts(duration: Duration) {
     tokio::time::sleep(scaled(duration)).await;
 }

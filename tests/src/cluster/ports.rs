@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
-/// The range is below the system's ephemeral ports, so that an outgoing connection cannot take a
-/// stopped broker's port. The client tests run at the same time, and use the ports from 20,000.
+/// The first port that is allocated to test processes. The range lies below the system's ephemeral
+/// ports, so that an outgoing connection cannot take a stopped broker's port. It ends below 20,000,
+/// because the client tests run at the same time and use the ports from there on.
 const FIRST: u16 = 12_000;
 const LAST: u16 = 19_999;
 

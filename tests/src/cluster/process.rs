@@ -56,8 +56,9 @@ fn build(target: &Path) {
     );
 }
 
-/// Cleans up a cluster when the test process exits for any reason. This is needed because shared
-/// clusters are held in statics, which are never dropped.
+/// Kills a cluster's processes and removes its files when the test process exits for any reason.
+/// `Drop` alone is not enough, because shared clusters are stored in static variables, which are
+/// never dropped.
 #[derive(Debug)]
 pub struct Watchdog {
     pids: Mutex<BTreeSet<u32>>,
@@ -86,7 +87,8 @@ impl Watchdog {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C in the terminal should reach only the harness, which then shuts down cleanly.
+            // Run the watchdog in its own process group, so that Ctrl-C in the terminal reaches
+            // only the test harness, which then shuts down cleanly.
             .process_group(0)
             .spawn()
             .context("start the watchdog")?;
@@ -115,7 +117,8 @@ impl Drop for Watchdog {
             .take();
         if let Some((mut shell, stdin)) = shell {
             drop(stdin);
-            // At this point the shell only removes files, so its exit status does not matter.
+            // Closing standard input makes the watchdog shell run its cleanup. Only files are left
+            // to remove by now, so the shell's exit status does not matter.
             let _ = shell.wait();
         }
     }
@@ -167,7 +170,7 @@ impl Process {
             .env_clear()
             .env("PATH", path)
             .env("RUST_BACKTRACE", "1")
-            // Ordinary error messages need no backtrace.
+            // Show backtraces only for panics, and not for ordinary errors.
             .env("RUST_LIB_BACKTRACE", "0")
             .envs(environment.iter().map(|(key, value)| (key, value)))
             .current_dir(log.parent().expect("the log lies in a directory"))
@@ -204,7 +207,7 @@ impl Process {
         kill_process(pid, signal).with_context(|| format!("signal {}", self.name))
     }
 
-    /// Kills it (SIGKILL) and waits until it is gone.
+    /// Kills the process with SIGKILL and waits until it has exited.
     pub fn kill(mut self) {
         self.end();
     }

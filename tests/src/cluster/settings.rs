@@ -20,8 +20,8 @@ pub struct Settings {
     pub kafka: bool,
     /// The size of each broker's volume, if it should be a separate file system.
     pub volume_mib: Option<u64>,
-    /// The initial delay of every broker's syncs. A test can change the delay later only if this is
-    /// set, even to zero.
+    /// The initial artificial delay of every broker's disk syncs. A test can change the delay later
+    /// only if this is `Some`. Use a delay of zero to start without a delay.
     pub sync_delay: Option<Duration>,
     /// Every broker's soft and hard limit on open files.
     pub open_files: Option<(u64, u64)>,
@@ -32,8 +32,8 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    /// Three brokers that find each other only through discovery, as in the legacy system's
-    /// three-terminal setup.
+    /// Returns the settings for three brokers that find each other only through the discovery
+    /// service.
     fn default() -> Self {
         Self {
             brokers: 3,

@@ -17,8 +17,8 @@ pub struct Shared {
     cluster: Mutex<Option<Arc<Cluster>>>,
 }
 
-/// A cluster that a test shares with others. If the test fails, the last lines of the logs are
-/// printed.
+/// A handle to a cluster that several tests use at the same time. If the test that holds the handle
+/// fails, the last lines of the cluster's logs are printed.
 #[derive(Debug)]
 pub struct Common {
     cluster: Arc<Cluster>,
@@ -39,7 +39,7 @@ impl Drop for Common {
     }
 }
 
-/// A cluster that one test has for itself until this is dropped.
+/// A guard that gives one test exclusive use of a shared cluster until the guard is dropped.
 #[derive(Debug)]
 pub struct Exclusive<'a> {
     place: MutexGuard<'a, Option<Arc<Cluster>>>,
@@ -55,7 +55,8 @@ impl Shared {
         }
     }
 
-    /// Returns the cluster for tests that break nothing; they may run at the same time.
+    /// Returns the cluster for a test that injects no faults. Several such tests may use the
+    /// cluster at the same time.
     pub async fn get(&'static self) -> Common {
         let mut place = self.cluster.lock().await;
         Common {
@@ -68,7 +69,8 @@ impl Shared {
     pub async fn exclusive(&'static self) -> Exclusive<'static> {
         let mut place = self.cluster.lock().await;
         let cluster = Arc::clone(self.fill(&mut place).await);
-        // Create the guard first, so that a cluster that fails to recover is discarded.
+        // Create the `Exclusive` guard before waiting for the cluster to recover. If the wait
+        // panics, dropping the guard discards the broken cluster.
         let exclusive = Exclusive { place, cluster };
         let cluster = &exclusive.cluster;
         if let Some(proxies) = &cluster.proxies {
@@ -96,9 +98,11 @@ impl Shared {
     }
 }
 
-/// Stops the clusters whose tests have finished, and records that the cluster `wanted` is in use
-/// now. Statics are never dropped, so otherwise the clusters of all modules would keep running and
-/// slow down later tests. A stopped cluster is restarted on demand.
+/// Stops the shared clusters that no test has used recently, and records that the cluster `wanted`
+/// is in use now. A stopped cluster is restarted on demand.
+///
+/// Shared clusters are stored in static variables, which are never dropped. Without this function,
+/// the clusters of all test modules would keep running and slow down later tests.
 fn stop_idle(wanted: Option<&'static Shared>) {
     static STARTED: std::sync::Mutex<Vec<(&Shared, Instant)>> = std::sync::Mutex::new(Vec::new());
     let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -133,7 +137,8 @@ impl Drop for Exclusive<'_> {
     }
 }
 
-/// Lets clusters of one process run one at a time, so that they don't disturb each other's timing.
+/// Takes a process-wide lock. Tests that hold it while they run a cluster run one at a time, so
+/// that their clusters do not disturb each other's timing.
 pub async fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::const_new(());
     stop_idle(None);

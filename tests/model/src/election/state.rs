@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub type Volume = u8;
 /// A set of volumes, one bit each.
 pub type Volumes = u8;
-/// An image: every change since the beginning.
+/// An image (the cluster metadata), modeled as the list of all changes that produced it.
 pub type Image = Vec<Change>;
 
 /// One proposed change of the image.
@@ -20,23 +20,25 @@ pub struct Change {
     pub voters: Volumes,
 }
 
-/// A volume's role in the election. It is lost when the process exits.
+/// The role of a volume's process in the election. The role is not stored on disk, so it is lost
+/// when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Neither claims nor leads.
+    /// The process is neither a candidate nor the controller.
     Follower,
-    /// Collects promises, and the freshest image that came with them.
+    /// The process is a candidate. It collects the voters' promises, and keeps the newest image
+    /// that they sent.
     Claiming {
         /// The volumes that promised.
         grants: Volumes,
-        /// The freshest of their images.
+        /// The newest image among those of the volumes that promised.
         best: Image,
     },
-    /// Has proposed its newest image.
+    /// The process is the controller, and has proposed its newest image to the voters.
     Leading {
         /// The volumes that accepted the image.
         accepted: Volumes,
-        /// Whether a majority accepted it.
+        /// Whether a majority of the voters has accepted the image.
         committed: bool,
     },
 }
@@ -52,9 +54,10 @@ pub struct Voter {
     /// Accepted image.
     pub accepted: Image,
     pub role: Role,
-    /// The volume came back empty, so its storage id is in no image.
+    /// Whether the volume was lost and replaced by an empty one. The new volume has a storage id
+    /// that no image lists as a voter.
     pub lost: bool,
-    /// The volume came back as an older copy of itself.
+    /// Whether the volume was rolled back to an older copy of itself.
     pub rolled_back: bool,
 }
 
@@ -78,7 +81,8 @@ pub enum Message {
         from: Volume,
         image: Image,
     },
-    /// The receiver uses only the image's position, which is its epoch and length.
+    /// A voter has accepted `image`. The receiver looks only at the image's epoch and length, and
+    /// not at its content.
     Accepted { from: Volume, to: u8, image: Image },
 }
 

@@ -20,7 +20,7 @@ pub struct Entry {
     pub registered: [u8; REPLICAS],
 }
 
-/// A leader's state during one term.
+/// A leader's state during one leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leading {
     pub isr: Set,
@@ -28,7 +28,7 @@ pub struct Leading {
     /// The replicas that a pending ISR change request would add.
     pub adding: Set,
     pub matched: [u8; REPLICAS],
-    /// Log end when the term began.
+    /// The leader's log end when its epoch began.
     pub epoch_start: u8,
     pub registered: [u8; REPLICAS],
 }

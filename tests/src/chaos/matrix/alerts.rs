@@ -16,14 +16,16 @@ use tokio::process::Command;
 const RENDERED: &str = "tests/golden/chart/everything.yaml";
 const TARGET: &str = r#"namespace="pubsub",job="events-broker""#;
 const METRICS: [&str; 2] = ["pubsub_broker_fault", "pubsub_is_controller"];
-/// Long enough to install `promtool`.
+/// The timeout for external commands. It is long because a command may have to install `promtool`
+/// first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of minutes for which `promtool` repeats the scraped values before it evaluates the
 /// alerts.
 const MINUTES: u32 = 3;
 
-/// `promtool`, with the rules in the cluster's directory.
+/// Evaluates the Helm chart's alert rules with `promtool`. The rules are stored in the test
+/// cluster's directory.
 pub(super) struct Alerts {
     promtool: String,
 }

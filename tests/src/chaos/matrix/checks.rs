@@ -19,8 +19,9 @@ pub(super) const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(6);
 /// The highest latency at which the cluster counts as serving. It is less than any injected delay,
 /// so a cluster that still waits for a slow broker fails the check.
 const LATENCY_MAX: Duration = Duration::from_millis(450);
-/// How long all requests must succeed without interruption. This is longer than one stop-and-run
-/// cycle of a CPU-throttled broker.
+/// How long all requests must succeed without interruption for the cluster to count as serving. The
+/// CPU throttling fault stops and resumes a broker in cycles, and this time is longer than one
+/// cycle.
 const STEADY: Duration = Duration::from_millis(1_200);
 const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -50,8 +51,9 @@ pub(super) async fn serves(
     Ok(())
 }
 
-/// Checks that every broker that a Kubernetes Service would still route to serves requests without
-/// a retry, as a client such as curl needs.
+/// Checks that every broker that reports itself as ready serves requests on the first attempt. A
+/// Kubernetes Service routes clients to any ready broker, and simple clients such as curl do not
+/// retry.
 pub(super) async fn ready_brokers_serve(
     world: &World,
     injection: &Injection,
@@ -109,8 +111,9 @@ async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> an
     post("/commit", commit).await.map(drop)
 }
 
-/// Checks, once the cluster has had time to recover, that the health endpoint, the fault metric and
-/// an alert all report the fault, and that none of them blames a healthy broker.
+/// Waits for the cluster to recover, and then checks how it reports the fault. The health endpoint,
+/// the fault metric and an alert must all report the fault. None of the three may blame a healthy
+/// broker.
 pub(super) async fn is_named(
     world: &World,
     injection: &Injection,
@@ -131,7 +134,9 @@ pub(super) async fn is_named(
         )
         .await?;
 
-        // The timeout is for the brokers. On a busy machine, promtool alone can take longer.
+        // Do not apply the timeout to `promtool` itself, which alone can take longer on a busy
+        // machine. The timeout only limits how long the brokers get to report the fault, so it is
+        // checked afterwards.
         let checked = alerts.check(world, injection, series).await;
         if checked.is_ok() || started.elapsed() >= timeout {
             return checked.context("no alert names the fault, or one blames a healthy broker");

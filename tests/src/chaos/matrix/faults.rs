@@ -9,8 +9,8 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The added latency in each direction.
 const SLOW_LINK: Duration = Duration::from_millis(500);
-/// How long a throttled process is stopped in each cycle. This is shorter than a broker's session
-/// timeout, so the broker misses only some heartbeats.
+/// How long the CPU throttling fault stops a broker's process in each cycle. This is shorter than a
+/// broker's session timeout, so the broker misses some heartbeats but keeps its session.
 const STOPPED: Duration = Duration::from_millis(900);
 const RUNNING: Duration = Duration::from_millis(100);
 
@@ -27,8 +27,8 @@ pub(super) enum Fault {
     NoInbound,
     /// The broker cannot connect to other brokers.
     NoOutbound,
-    /// Cut off from all brokers except the controller. If the victim is the controller, it keeps
-    /// its link to one follower.
+    /// The faulty broker is cut off from all brokers except the controller. If the faulty broker is
+    /// itself the controller, it keeps its link to one follower instead.
     ReplicasCut,
     OneLink,
     NetworkSlow,
@@ -89,7 +89,7 @@ impl Fault {
 pub(super) struct Injection {
     fault: Fault,
     pub(super) victim: u32,
-    /// The other ends of the affected links.
+    /// The brokers whose links to `victim` are affected by the fault.
     peers: Vec<u32>,
 }
 
@@ -106,8 +106,9 @@ impl Injection {
         if fault == Fault::ReplicasCut {
             peers.retain(|id| Some(*id) != other(roles.controller));
         } else if fault == Fault::OneLink {
-            // For a follower, cut the link to the controller instead, because the cell for the
-            // leader role already cuts the link between leader and follower.
+            // Normally, cut the link between the faulty broker and the leader. If the faulty broker
+            // is a follower, cut its link to the controller instead, because the test case with a
+            // faulty leader already covers the link between leader and follower.
             let end = other(if role == Role::Follower {
                 roles.controller
             } else {
@@ -156,8 +157,9 @@ impl Injection {
         std::future::pending().await
     }
 
-    /// Returns a healthy broker through which to observe the cluster. It avoids both ends of a
-    /// single cut link, because the cluster may exclude either of them.
+    /// Returns a healthy broker through which to observe the cluster. If the fault cuts a single
+    /// link, neither end of that link is chosen, because the cluster may treat either end as the
+    /// faulty broker.
     pub(super) fn witness(&self, world: &World, leader: u32) -> u32 {
         let others = world.cluster.others(self.victim).into_iter();
         others
@@ -211,13 +213,16 @@ impl Injection {
         format!(r#"broker!="",broker!="{0}",peer!="{0}""#, self.victim)
     }
 
-    /// Returns whether a broker is the faulty one, or the other end of the only cut link.
+    /// Returns whether broker `id` is allowed to report itself as not ready during this fault. That
+    /// is true of the faulty broker and, if the fault cuts a single link, of the broker at the
+    /// link's other end.
     pub(super) fn may_be_unready(&self, id: u32) -> bool {
         id == self.victim || self.peers == [id]
     }
 
-    /// Returns whether a broker can find out that the other brokers are serving without it. Only a
-    /// fully isolated broker cannot.
+    /// Returns whether broker `id` has a way to learn that the cluster is serving clients without
+    /// it. This is false only for a faulty broker that is cut off from all other brokers and from
+    /// discovery.
     pub(super) fn has_evidence(&self, id: u32) -> bool {
         id != self.victim || self.fault != Fault::Isolated
     }

@@ -21,7 +21,8 @@ use tokio::task::JoinSet;
 
 pub(super) const PARTITIONS: u32 = 3;
 const LINE_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout for starting, and for finishing once the fault is healed.
+/// The timeout for the client programs to start. It is also the timeout for them to finish after
+/// the fault has ended.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The request timeout of Pubsub's own clients, which is the duration of a long poll plus their
@@ -60,8 +61,8 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    /// Starts the clients with `first` at the head of their broker lists, and waits until they
-    /// work.
+    /// Starts the client programs, and waits until they work. Broker `first` is the first entry in
+    /// each client's list of brokers.
     pub(super) async fn start(
         world: &World,
         clients: &Clients,
@@ -180,7 +181,8 @@ impl Programs {
         Ok(programs)
     }
 
-    /// Checks that all lines published before the cluster's recovery arrive within the clients'
+    /// Waits for the time that the cluster is given to recover from a fault. Then checks that every
+    /// consumer receives all lines that the producers have been given so far, within the clients'
     /// request timeouts.
     pub(super) async fn follow(&self, world: &World) -> anyhow::Result<()> {
         world.lasts(RECOVERY).await;
@@ -265,7 +267,8 @@ impl Program {
 
     fn has_printed(&self, producer: &Self, lines: u64) -> anyhow::Result<()> {
         let output = std::fs::read_to_string(&self.output)?;
-        // Kafka consumers get the CLI's lines as JSON strings.
+        // Strip the quotes around a value. The CLI publishes each line as a JSON string, and Kafka
+        // consumers print that string with its quotes.
         let values = output.lines().map(|line| line.trim_matches('"'));
         let numbers =
             values.filter_map(|line| line.strip_prefix(producer.name)?.trim().parse().ok());

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 const BUSY_LOOPS: usize = 8;
 const SYNC_DELAY: Duration = Duration::from_millis(300);
-/// Controller epochs that a run may use, including those of the one election that it forces.
+/// The maximum number of new controller epochs during a run. This includes the epochs of the one
+/// election that the run forces by restarting the controller.
 const EPOCHS_MAX: u64 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -29,7 +30,8 @@ pub enum Soak {
 }
 
 impl Soak {
-    /// Runs on its own cluster. If it fails, its data and logs are copied into `keep`.
+    /// Runs the soak test on its own cluster. If the test fails, the cluster's data and logs are
+    /// copied into `keep`.
     ///
     /// # Errors
     /// Fails if the cluster or a client does not start.
@@ -93,8 +95,9 @@ async fn keeps_serving(world: &World, duration: Duration) -> anyhow::Result<()> 
     let started = Instant::now();
     let first = controller_epoch(world).await?;
 
-    // Force an election. Otherwise a controller that was elected before the slowdown could hide the
-    // fact that elections no longer succeed.
+    // Restart the controller to force an election while the brokers are slow. Otherwise the
+    // controller from before the slowdown could stay in office, and the test would not notice if
+    // elections no longer succeeded.
     let controller = world.controller().await?;
     world.fault(format!("restart the controller, broker {controller}"), None);
     world.cluster.restart(controller);
