@@ -1,15 +1,20 @@
 //! Delayed records: the state machine for one partition of the internal topic that stores them.
 //!
-//! The log is the only state. A leader replays it, and then applies each record as it is committed.
-//! Records for one destination partition are delivered in order of their due time, one group at a
-//! time. A delivery has three steps. First, the leader commits an *intent*, which lists the records
-//! and fixes the batches that they form. Then it publishes those batches. Finally, it logs the
-//! records as done. A new leader that finds an unfinished intent publishes the same batches as the
-//! same idempotent producer, so each record is stored once. A cancellation logs records as done,
-//! unless an intent has already claimed them.
+//! The partition's log is the only durable state. A new leader replays the log, and then applies
+//! each record as it is committed. Records for one destination partition are delivered in order of
+//! their due time, one group at a time. A delivery has three steps:
+//!
+//! 1. The leader commits an *intent*, which lists the records and determines the batches that they
+//!    form.
+//! 2. The leader publishes those batches.
+//! 3. The leader logs the records as done.
+//!
+//! A new leader that finds an unfinished intent publishes the same batches as the same idempotent
+//! producer, so each record is stored once. A cancellation logs records as done, unless an intent
+//! already lists them.
 //!
 //! The log is trimmed up to the first pending record. If that record prevents much of the log from
-//! being trimmed, it is moved to the end of the log.
+//! being trimmed, the record is moved to the end of the log.
 
 pub mod delivery;
 pub mod listing;
@@ -38,12 +43,14 @@ use uuid::Uuid;
 const PAUSE_MS: u64 = 100;
 /// The maximum backoff between delivery attempts, in milliseconds.
 const PAUSE_MS_MAX: u64 = 30_000;
-/// Shifts of the wall clock against the monotonic clock up to this many milliseconds are ignored as
-/// measurement errors. Applying them would reorder records that are due at the same time.
+/// A change of the difference between the wall clock and the monotonic clock is ignored as a
+/// measurement error if it is at most this many milliseconds. Applying such small changes would
+/// reorder records that are due at the same time.
 const CLOCK_NOISE_MS: u64 = 250;
 
-/// Returns the partition of the internal topic that stores the delayed records for `to`. They all
-/// use the same partition, so that they keep their order.
+/// Returns the partition of the internal topic that stores the delayed records for the destination
+/// partition `to`. All records for one destination use the same partition, so that they keep their
+/// order.
 pub fn partition_of(to: TopicPartition) -> u32 {
     let mut key = to.topic.0.as_bytes().to_vec();
     key.extend(to.partition.to_le_bytes());
@@ -57,25 +64,30 @@ pub enum Outcome {
     Done,
     /// Some of the records may have been published. The delivery must be repeated.
     Failed,
-    /// The partition will never accept this producer and epoch, because another writer has used the
-    /// producer id.
+    /// The destination partition will never accept the delivery's producer id and epoch, because
+    /// another writer has used that producer id.
     Fenced,
 }
 
-/// What the shell must do.
+/// An action that the shell must perform for the state machine of delayed records.
 ///
-/// The shell appends only in its own leader epoch, and passes the appended records to the state
-/// machine before it calls any other method. If the outcome of an append is unknown, the shell
-/// replaces the state machine with a new one that replays the log. These rules also apply to
-/// [`Delays::cancel`].
+/// The shell must follow three rules, which also apply to [`Delays::cancel`]:
+///
+/// - It appends to the log only in the leader epoch in which it leads the partition.
+/// - After an append, it passes the appended records to the state machine before it calls any other
+///   method.
+/// - If the outcome of an append is unknown, it replaces the state machine with a new one that
+///   replays the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Publish [`delivery::batches`] of these records, log them as done, and call
     /// [`Delays::finish`].
     Deliver(Claim),
-    /// Append [`records::intents`].
+    /// Append [`records::intents`] for these claims to the log. Each intent record announces which
+    /// delayed records are about to be delivered.
     Claim(Vec<Claim>),
-    /// Append [`records::moved`].
+    /// Append [`records::moved`] for these moves to the log. This copies pending records to the end
+    /// of the log, so that its start can be trimmed.
     Move(Vec<Move>),
     /// Delete the log below this offset.
     Trim(Offset),
@@ -97,11 +109,12 @@ type DeliveryOrder = (Due, Offset);
 /// The delivery state of a destination partition that has due records.
 #[derive(Debug, Default)]
 struct Lane {
-    /// Due publishes that no intent has claimed.
+    /// The due publishes that are not yet part of a delivery.
     ready: BTreeSet<DeliveryOrder>,
-    /// Due publishes that [`Lane::intent`] has claimed.
+    /// The due publishes that belong to the current delivery, which [`Lane::intent`] describes.
     claimed: BTreeSet<DeliveryOrder>,
-    /// The newest intent; `None` if it must be replaced.
+    /// The parameters of the newest delivery to this partition, as logged in its intent record.
+    /// `None` if a new intent must be logged before the next delivery.
     intent: Option<Intent>,
     /// Failures since the last success.
     failures: u32,
@@ -114,17 +127,20 @@ struct Lane {
 #[derive(Debug, Default)]
 pub struct Delays {
     pending: Pending,
-    /// Publishes that are not due yet, or have become due since the last step.
+    /// The publishes that are not due yet. A publish that becomes due stays here until the next
+    /// call of `step`.
     coming: BTreeSet<DeliveryOrder>,
     lanes: BTreeMap<TopicPartition, Lane>,
-    /// Lanes without a delivery in flight, ordered by the earliest time of their next delivery.
+    /// The destination partitions that have due records and no delivery in flight, ordered by the
+    /// earliest time of their next delivery.
     turns: BTreeSet<(Mono, TopicPartition)>,
     /// Deliveries in flight.
     in_flight: usize,
-    /// The source of producer ids.
+    /// A random value from which the producer ids of deliveries are derived.
     seed: Uuid,
-    /// The next intent's number for each partition. The low 16 bits are the producer epoch, and the
-    /// remaining bits are part of the producer id.
+    /// For each destination partition, a counter that numbers its deliveries. The low 16 bits of
+    /// the counter are the next delivery's producer epoch, and the remaining bits are part of its
+    /// producer id.
     numbers: BTreeMap<TopicPartition, u64>,
     /// The wall clock minus the monotonic clock, in milliseconds.
     wall_offset: Option<i64>,
@@ -146,9 +162,9 @@ impl Delays {
         &self.pending
     }
 
-    /// Applies the next committed record of the log. `inherited` means that the record was written
-    /// before this state machine was created, so the wall clock must determine how much of its
-    /// delay has elapsed.
+    /// Applies the next committed record of the log. `inherited` is true if the record was written
+    /// before this state machine was created. In that case, the wall clock is used to determine how
+    /// much of the record's delay has already elapsed.
     pub fn learn(&mut self, (now, wall_ms): (Mono, i64), inherited: bool, record: &Record<'_>) {
         let length = record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
         let bytes = u32::try_from(FRAME_BYTES + length).expect("records are bounded by limits");
@@ -213,8 +229,8 @@ impl Delays {
         self.coming.remove(&held.place());
         let lane = self.lane(held.to, 0);
         if lane.intent.replace(intent) != Some(intent) {
-            // A new intent lists every record that it claims, so release the claims of the previous
-            // intent.
+            // A new intent replaces the previous intent for this destination, and lists all records
+            // that it covers. Mark the records of the previous intent as unclaimed again.
             lane.ready.extend(std::mem::take(&mut lane.claimed));
         }
         lane.ready.remove(&held.place());
@@ -232,16 +248,18 @@ impl Delays {
         Some(held)
     }
 
-    /// Returns the lane of `held` if an intent has claimed it.
+    /// If the publish `held` is part of a logged delivery (an intent), returns the delivery state
+    /// of its destination partition.
     fn claimed_in(&self, held: &Held) -> Option<&Lane> {
         self.lanes
             .get(&held.to)
             .filter(|lane| lane.claimed.contains(&held.place()))
     }
 
-    /// Decides cancellation requests. Each covers either one id or all records of a topic. Returns
-    /// the offsets to append as [`records::done`], and the result of each request. The results are
-    /// valid only once that append is committed.
+    /// Determines which pending records the cancellation requests affect. Each request covers
+    /// either the records with one id, or all records of a topic. Returns the offsets to append as
+    /// [`records::done`], and the result of each request. The results are valid only once that
+    /// append is committed.
     pub fn cancel(&self, requests: &[(TopicId, Option<Uuid>)]) -> (Vec<Offset>, Vec<Cancelled>) {
         let mut offsets = BTreeSet::new();
         let results = requests.iter().map(|(topic, id)| {
@@ -362,7 +380,8 @@ impl Delays {
         }
     }
 
-    /// Moves the publishes that have become due to their lanes.
+    /// Moves the publishes that have become due to the delivery queues of their destination
+    /// partitions.
     fn wake(&mut self, now: Mono) {
         while let Some((due, origin)) = self
             .coming
@@ -377,12 +396,14 @@ impl Delays {
         }
     }
 
-    /// Creates the next intent for `to`.
+    /// Creates the intent (the producer id, epoch and partitioning) for the next delivery to `to`.
     ///
-    /// One producer id serves 65,536 deliveries to a partition, so deliveries do not evict clients
-    /// from the partition's producer table. Each delivery gets a new epoch: unlike sequence
-    /// numbers, epochs need not be consecutive, and the partition rejects a deposed leader's batch
-    /// because of its older epoch.
+    /// One producer id is used for 65,536 deliveries to a partition. A new id for each delivery
+    /// would evict client producers from the partition's producer table.
+    ///
+    /// Each delivery gets a new producer epoch instead of the next sequence number, for two
+    /// reasons. Epochs need not be consecutive. The partition also rejects a late batch from a
+    /// deposed leader, because that batch has an older epoch.
     fn next_intent(&mut self, to: TopicPartition, layout: Option<(u32, Partitioner)>) -> Intent {
         let number = self.numbers.entry(to).or_default();
         let epoch = u16::try_from(*number & u64::from(u16::MAX)).expect("16 bits");
@@ -398,9 +419,10 @@ impl Delays {
         }
     }
 
-    /// Returns the oldest pending records, to be moved to the end of the log. Returns none unless
-    /// the log is much larger than the pending data. Stops at the first record whose offset is
-    /// referenced by a delivery in flight or by a new claim.
+    /// Returns the oldest pending records, which should be moved to the end of the log so that its
+    /// start can be trimmed. Returns no records unless the log is much larger than the pending
+    /// data. The list stops before the first record whose offset is referenced by a delivery in
+    /// flight or by one of `claims`.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
         let mut moves = Vec::new();
         let mut bytes = 0;
@@ -411,8 +433,9 @@ impl Delays {
         for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
-            // A claimed record cannot move until its fenced intent has been replaced. If it moved
-            // without an intent, it could be cancelled.
+            // Do not move a claimed record while its delivery is in flight, or while its intent is
+            // waiting to be replaced after the producer was fenced. A record that is moved without
+            // an intent would count as unclaimed, and could then be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
             if is_busy
                 || named.contains(&offset)
@@ -440,9 +463,9 @@ impl Due {
     }
 }
 
-/// Returns the due time of records that have `left_ms` left to wait according to the wall clock. A
-/// delay never grows, however wrong that clock is. One millisecond is added to make up for the
-/// fractions that the clocks truncate.
+/// Converts a remaining wait of `left_ms`, measured with the wall clock, into a due time on the
+/// monotonic clock. The wait is capped so that a wrong wall clock cannot extend a delay. One
+/// millisecond is added, because the clocks truncate fractions of a millisecond.
 fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let left_ms = match (

@@ -18,14 +18,15 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The maximum number of consecutive commits in one step. A sole voter commits without waiting, and
-/// each commit may trigger another.
+/// The maximum number of consecutive metadata commits in one call of `step`. The limit is needed if
+/// the controller is the only voter. It then commits without waiting for other brokers, and each
+/// commit may trigger another.
 const COMMITS_PER_STEP_MAX: usize = 16;
 /// The number of peers that one announcement or gossip round is sent to.
 const ANNOUNCE_PEERS: usize = 5;
 const GOSSIP_PEERS: usize = 2;
 
-/// This process's request to stop.
+/// The state of this process's graceful shutdown, during which it hands over its leaderships.
 #[derive(Debug)]
 pub(super) struct Stop {
     pub(super) until: Mono,
@@ -46,19 +47,21 @@ pub struct Control {
     pub(super) counters: Counters,
     pub(super) healthy: bool,
     pub(super) health: Assessment,
-    /// The longest recent delay that this machine has observed, and when it occurred.
+    /// The longest recent delay that this broker has observed, such as a slow disk write, and the
+    /// time when it occurred. Timeouts are extended by this delay.
     pub(super) slowest: (Mono, Mono),
     pub(super) balance_mode: BalanceMode,
     /// The feature level that this broker needs.
     pub(super) needs_level: u16,
     pub(super) stop: Option<Stop>,
-    /// The highest epoch seen in any message. It is not a promise.
+    /// The highest controller epoch that this broker has seen in any message. Unlike `hard.epoch`,
+    /// it does not restrict which candidates or controllers the broker accepts.
     pub(super) seen_epoch: ControllerEpoch,
     /// The sequence number of the last HEARTBEAT that was acknowledged.
     pub(super) last_sequence: u64,
-    /// The broker epoch with which this process was seen to be registered.
+    /// This process's broker epoch, once an applied image has shown the process as registered.
     pub(super) registered_as: Option<BrokerEpoch>,
-    /// The time of the last step before this process was first seen to be registered.
+    /// The time of the last step in which this process did not yet know that it was registered.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
     /// The brokers that are known from the shell, from messages and from gossip.
@@ -126,7 +129,8 @@ impl Control {
         machine
     }
 
-    /// Sets the node that this process runs on, so that brokers notice when voters share a node.
+    /// Sets the name of the machine that this process runs on, so that brokers can detect when
+    /// several voters run on the same machine.
     pub fn run_on(&mut self, node: Option<String>) {
         self.gossip.own.node = node;
     }
@@ -229,8 +233,8 @@ impl Control {
             } else {
                 heard.filter(|id| *id != self.me)
             },
-            // A controller can learn of its successor's epoch before it steps down, and must not
-            // report that epoch as its own.
+            // A controller reports its own epoch, not the highest epoch that it has seen. It can
+            // learn of a successor's higher epoch before it steps down.
             epoch: if leading {
                 self.hard.epoch
             } else {
@@ -266,8 +270,8 @@ impl Control {
         self.gossip.others().map(bases).collect()
     }
 
-    /// Returns the other founders that this broker has not heard of, while it waits to create a
-    /// cluster with them.
+    /// While this broker is waiting to create a new cluster, returns the other initial voters for
+    /// which it has no gossip entry yet.
     pub fn awaited_founders(&self) -> Vec<BrokerId> {
         if self.applied.is_some() || !self.may_found() {
             return Vec::new();
@@ -286,8 +290,9 @@ impl Control {
         &self.hard
     }
 
-    /// Returns whether this program supports the image's feature level. A program that does not
-    /// must not use the image, because it would drop the fields that it does not know.
+    /// Returns whether this program supports the image's feature level. An image with an
+    /// unsupported level must not be used, because this program would drop the fields that it does
+    /// not know.
     pub(super) fn reads(&self, image: &Image) -> bool {
         let (oldest, newest) = self.config.versions;
         (oldest..=newest).contains(&image.feature_level)
@@ -398,7 +403,8 @@ impl Control {
         }
     }
 
-    /// Returns every other broker that may exist.
+    /// Returns every other broker that this broker knows of from any source: configuration,
+    /// discovery, messages, gossip or images.
     pub(super) fn everybody(&self) -> BTreeSet<BrokerId> {
         let mut all = self.known.clone();
         all.extend(self.gossip.others().map(|entry| entry.id));
@@ -434,8 +440,8 @@ impl Control {
         }
         if now >= self.next_announce {
             self.next_announce = now + self.jitter(self.timing.announce, self.timing.announce);
-            // A broker that the controller knows receives its heartbeats. A broker that receives
-            // none has to announce itself to its peers.
+            // The controller sends heartbeats only to brokers that it knows. An unregistered broker
+            // that receives no heartbeats must therefore announce itself to its peers.
             if !self.is_registered() && !self.hears_controller(now) && !self.may_found() {
                 for peer in self.some_peers(ANNOUNCE_PEERS) {
                     self.send(peer, Message::Register(self.registration()));

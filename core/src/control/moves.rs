@@ -1,11 +1,16 @@
 //! Moves replicas to other brokers, and changes the number of replicas.
 //!
-//! A move is stored in the image and needs no other state. Its target is committed first.
-//! `replicas` then lists all old and new replicas, with the target replicas first. `adding` lists
-//! those that have to catch up, and `removing` those that will be removed. The added replicas join
-//! the ISR like any follower, at their leader's request. One commit then drops the removed
-//! replicas. A move never adds an unverified replica to the ISR, and never shrinks the ISR below
-//! its minimum size.
+//! A move is stored in the partition's entry in the image, and needs no other state. It has three
+//! steps:
+//!
+//! 1. The target is committed. `replicas` then lists all old and new replicas, with the target
+//!    replicas first. `adding` lists the replicas that have to catch up, and `removing` lists the
+//!    replicas that will be removed.
+//! 2. The added replicas catch up and join the ISR like any follower, at their leader's request.
+//! 3. One commit drops the removed replicas.
+//!
+//! A move never adds an unverified replica to the ISR, and never shrinks the ISR below its minimum
+//! size.
 
 use super::Refusal;
 use super::change::{Change, candidate, changed, conflict, invalid, lead, ours, size, takes_none};
@@ -31,8 +36,9 @@ pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Ve
     target(&cancelled(config, entry))
 }
 
-/// Returns the entry with a new target, abandoning any current move. Replicas that were being added
-/// for that move and are not in sync are dropped immediately, since nothing depends on them.
+/// Returns a copy of the partition entry that moves the partition to the `wanted` replicas. Any
+/// move in progress is abandoned. A replica that was being added by the abandoned move, is not
+/// wanted and is not in sync yet is dropped immediately, because nothing depends on it.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
     let held = |id: &BrokerId| entry.replicas.contains(id) && !entry.adding.contains(id);
     let adding: Vec<_> = wanted
@@ -55,16 +61,16 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
     }
 }
 
-/// Returns the operations that finish moves whose added replicas are in sync.
+/// Returns the operations that finish the moves whose added replicas are in sync.
 ///
-/// One commit drops the removed replicas. If the leader is one of them, the same commit elects a
-/// new leader in the next leader epoch. This is safe even if the old leader has not learned of the
-/// change. Before the old leader commits a record, it waits for every replica that it knows to be
-/// in sync or has requested to add to the ISR. So the remaining ISR members hold every record that
-/// it can still commit.
+/// One commit drops the removed replicas. If the leader is among them, the same commit elects a new
+/// leader in the next leader epoch. This is safe even if the old leader has not learned of the
+/// change. Before the old leader commits a record, it waits for all replicas in its ISR and for all
+/// replicas that it has requested to add to the ISR. The remaining ISR members therefore hold every
+/// record that the old leader can still commit.
 ///
-/// A move finishes only if enough of the remaining members are alive, so that it does not make a
-/// working partition unavailable.
+/// A move finishes only if enough of the remaining ISR members are alive. Otherwise finishing the
+/// move could make a working partition unavailable.
 pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let moving = image
         .partitions()
@@ -94,8 +100,8 @@ fn finished(
     }
     isr.retain(|id| replicas.contains(id));
     let floor = size(entry.floor(config)).min(replicas.len());
-    // Draining members count as alive. Otherwise the move and the drain would wait for each other
-    // forever.
+    // Count ISR members on draining brokers as alive. A drain waits for this move to finish, so the
+    // move must not wait for the drain.
     let alive = image.count_alive(&isr);
     if !entry.removing.is_empty() && alive < floor {
         return None;
@@ -122,8 +128,8 @@ fn finished(
             })?;
         lead(&mut next, Some(successor));
     } else if image.balancing.is_used() && !entry.removing.is_empty() && entry.leader.is_some() {
-        // Start a new leader epoch, because the removed replicas do not discard their records until
-        // the epoch has advanced.
+        // Start a new leader epoch even though the leader is not being removed. The removed
+        // replicas delete their records only after the leader epoch has advanced.
         let first = candidate(image, &next, avoid, rules).filter(|_| !entry.placement.is_pinned());
         lead(&mut next, first.or(entry.leader));
     }
@@ -210,12 +216,13 @@ pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Re
     })
 }
 
-/// Returns the entry with its move cancelled, so that the original replicas are the target again.
-/// Their order may differ, because the current leader is put first.
+/// Returns a copy of the partition entry in which the move is cancelled, so that the original
+/// replicas are the target again. Their order may differ from the original order, because the
+/// current leader is put first.
 ///
-/// Added replicas that are already in sync are dropped as in any move, once enough other replicas
-/// are in sync. Added replicas that are needed to reach the replication factor are kept, because
-/// they were added when that factor was raised, not by a move.
+/// Added replicas that are already in sync are removed as in any move, once enough other replicas
+/// are in sync. Added replicas are kept if the partition needs them to reach the replication
+/// factor. Such replicas were added because the factor was raised, not because of a move.
 pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> PartitionEntry {
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
@@ -261,8 +268,9 @@ pub(super) fn resize(
     let mut ops = Vec::new();
     for (partition, entry) in (0..).zip(&topic.partitions) {
         let mut replicas = target(entry);
-        // Replicas may have been added or removed manually. If the factor is unchanged, keep that
-        // number as long as it satisfies `min_isr`.
+        // If the replication factor is unchanged, keep the partition's current number of replicas,
+        // but raise it to `min_isr` if necessary. The current number may differ from the factor
+        // because replicas were added or removed manually.
         let count = if resized {
             size(least)
         } else {
@@ -270,7 +278,8 @@ pub(super) fn resize(
         };
         if replicas.len() < count {
             load.enough(least)?;
-            // Prefer replicas that are about to be removed, because they already have the records.
+            // To add replicas, first reuse those that a move in progress was going to remove,
+            // because they already have the records.
             let mut leaving = entry
                 .removing
                 .iter()

@@ -39,7 +39,7 @@ impl Control {
         }
     }
 
-    /// Reports to the controller which of the paused partitions are idle.
+    /// Reports to the controller which of the paused partitions no longer have a publish in flight.
     pub(super) fn paused(&mut self, pause: Pause) {
         if pause.controller == self.me {
             self.on_paused(&pause);

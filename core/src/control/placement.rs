@@ -15,7 +15,8 @@ use std::sync::Arc;
 /// The number of replicas of an internal topic, once the cluster has that many brokers.
 const INTERNAL_REPLICAS: usize = 3;
 
-/// The load of each live broker.
+/// The number of replicas and leaderships on each live broker, used to choose brokers for new
+/// replicas.
 pub(super) struct Load {
     live: BTreeMap<BrokerId, BrokerLoad>,
     /// Brokers that are fenced but not draining, and so are expected to return.
@@ -78,10 +79,12 @@ impl Load {
         Err(Refusal::TooFewBrokers { wanted, alive })
     }
 
-    /// Checks that a new partition can have all its replicas and can accept records immediately.
-    /// Brokers in `away` count toward the replication factor, because a restarting broker must
-    /// neither block topic creation nor leave a topic permanently short of a replica. KRaft places
-    /// replicas in the same way.
+    /// Checks that there are enough brokers to create a partition: enough live brokers for
+    /// `min_isr`, and enough brokers for the replication factor.
+    ///
+    /// Brokers that are temporarily down (`away`) count toward the replication factor, as in
+    /// Kafka's KRaft mode. Otherwise a broker restart would either block topic creation or leave
+    /// the topic with too few replicas permanently.
     pub(super) fn enough_for_new(&self, config: &TopicConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
         if self.live.len() + self.away.len() >= size(config.replication_factor) {
@@ -124,9 +127,9 @@ impl Load {
         }
     }
 
-    /// Places a new partition on as many brokers as the replication factor requires. The caller has
-    /// checked that there are enough. Brokers that are away get a replica only if there are too few
-    /// live brokers, and start outside the ISR.
+    /// Chooses the replicas of a new partition, as many as the replication factor requires. The
+    /// caller has checked that there are enough brokers. A broker that is temporarily down gets a
+    /// replica only if there are too few live brokers, and that replica starts outside the ISR.
     pub(super) fn place(
         &mut self,
         index: u32,
@@ -143,8 +146,8 @@ impl Load {
         }
 
         if leader.is_none() {
-            // The first replica leads, so move the chosen broker with the fewest leaderships to the
-            // front.
+            // The first replica becomes the leader. Among the chosen brokers, move the one that
+            // leads the fewest partitions to the front.
             let least_busy = (0..isr.len())
                 .min_by_key(|position| self.live[&isr[*position]].leaderships)
                 .unwrap_or(0);
@@ -164,7 +167,7 @@ impl Load {
     }
 
     /// Places new partitions on the brokers that a request specifies. As in [`Load::place`],
-    /// brokers that are away start outside the ISR.
+    /// replicas on brokers that are temporarily down start outside the ISR.
     pub(super) fn assign(
         &mut self,
         image: &Image,
@@ -274,8 +277,9 @@ pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
     }
 
     let groups = internal_topic(image, GROUPS_TOPIC, GROUP_PARTITIONS, target);
-    // Create the delay topic only from `Feature::Queues` on. An older broker that became its leader
-    // would never publish the delayed records.
+    // Create the topic for delayed records only once the cluster has `Feature::Queues`. Before
+    // that, a broker of an older release could become the topic's leader, and it would never
+    // deliver the delayed records.
     if !groups.is_empty() || !image.has(Feature::Queues) {
         return groups;
     }
@@ -308,8 +312,8 @@ fn internal_topic(image: &Image, name: &str, partitions: u32, target: usize) -> 
 fn grow_internal_topic(image: &Image, id: TopicId, topic: &TopicEntry, target: usize) -> Vec<Op> {
     let mut ops = Vec::new();
 
-    // Compute the load lazily. That visits every partition, and this function is called many times
-    // a second.
+    // Compute the brokers' load only if it is needed. Computing it visits every partition, and this
+    // function is called many times a second.
     let mut load = None;
     for (partition, entry) in (0..).zip(&topic.partitions) {
         let mut next = entry.clone();
@@ -374,7 +378,8 @@ mod tests {
     #[test]
     fn replicas_are_spread_over_zones_before_load_is_looked_at() {
         let mut image = zoned();
-        // A broker that is away is expected to return to its zone.
+        // Test with all brokers up, and again with broker 6 temporarily down. The replicas must
+        // span all three zones in both cases.
         for away in [None, Some(b(6))] {
             if let Some(entry) = away.and_then(|id| image.brokers.get_mut(&id)) {
                 entry.state = crate::control::image::BrokerState::Fenced;

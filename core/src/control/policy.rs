@@ -1,10 +1,10 @@
 //! The controller's decisions, as pure functions over the image: placement, leaders, in-sync
 //! replicas and registrations.
 //!
-//! Every function returns operations and changes nothing itself. Registration follows KIP-903:
-//! wiped replicas leave their ISRs. The ISR floor (its minimum size) is a simplified form of
-//! KIP-966. If removing a dead member would shrink the ISR below `min_isr`, the member stays in the
-//! ISR and blocks commits.
+//! Every function returns operations and changes nothing itself. Registration follows KIP-903: a
+//! broker that registers without its data is removed from all ISRs. The ISR floor (the minimum ISR
+//! size) is a simplified form of KIP-966. If removing a dead member would shrink the ISR below
+//! `min_isr`, the member stays in the ISR and blocks commits.
 
 use super::change::{Change, candidate, changed, lead, size};
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
@@ -16,9 +16,11 @@ use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns the change that implements an admin request. `load` caches the brokers' load for this
-/// image. It is updated in place where that is cheap, so that creating a thousand topics does not
-/// count all partitions a thousand times.
+/// Returns the change that implements an admin request.
+///
+/// `load` caches the number of replicas and leaderships per broker across consecutive calls. Topic
+/// creation updates the cache instead of clearing it, so that creating many topics does not recount
+/// all partitions each time.
 pub(crate) fn command_after(
     image: &Image,
     command: &Command,
@@ -29,7 +31,8 @@ pub(crate) fn command_after(
         plain => (plain, &Extras::default()),
     };
 
-    // Only the creation of a topic keeps the cached load up to date.
+    // Clear the cached broker load unless the command creates a topic. Other commands do not update
+    // the cache, so it could become stale.
     if !matches!(command, Command::CreateTopic { .. }) {
         *load = None;
     }
@@ -173,8 +176,8 @@ pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> V
     ops
 }
 
-/// Returns the operations that move leaderships off brokers that can't write, wherever another
-/// replica can lead.
+/// Returns the operations that move partition leaderships off the brokers in `from`, whose storage
+/// has failed. A partition keeps its leader if no other replica can lead.
 pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     if from.is_empty() {
         return Vec::new();
@@ -198,14 +201,16 @@ pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -
     known.storage_id == registration.storage_id && registration.start().follows(known.start())
 }
 
-/// Returns the operations that register a process. The broker is fenced until it has applied the
-/// image that registers it.
+/// Returns the operations that register a broker process. The broker is fenced until it has applied
+/// the image that registers it.
 ///
-/// If the broker runs on the same volume as before, it stays in its ISRs, but never resumes a
-/// leader epoch that it held (R4). If the volume is different or was rolled back, the broker's data
-/// is gone, so it leaves every ISR, even if that shrinks the ISR below its minimum size (R1). A
-/// rolled-back volume may also have lost election promises, so the broker never votes with it
-/// again.
+/// If the broker runs on the same volume as before, it stays in its ISRs. However, it never
+/// continues to lead in a leader epoch from before the restart (R4).
+///
+/// If the volume is different or was restored from an older copy, the broker's data counts as lost.
+/// The broker then leaves every ISR, even if that shrinks the ISR below its minimum size (R1). A
+/// restored volume may also no longer record how the broker voted, so the broker never votes with
+/// that volume again.
 pub(crate) fn register(
     image: &Image,
     registration: &Registration,
@@ -218,8 +223,8 @@ pub(crate) fn register(
     let keeps_data = known.is_some_and(|known| keeps_its_data(known, registration))
         || (rules.without(Weakening::OldCopyTrusted) && same_volume.is_some());
 
-    // A broker on a new volume counts as new and is no longer draining, unless it still has
-    // replicas assigned.
+    // A broker that registers with a new volume and has no replicas assigned counts as a new
+    // broker. It does not inherit the draining flag of the previous broker with its id.
     let is_new = same_volume.is_none()
         && !image
             .partitions()
@@ -292,7 +297,8 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let entry = image.partition(request.partition)?;
     let config = &image.topics.get(&request.partition.topic)?.config;
 
-    // The request must come from the current leader's process, and be based on this entry.
+    // The request must come from the process that currently leads the partition, and its epochs
+    // must match the partition's current entry.
     let epoch_of = |id: BrokerId| image.brokers.get(&id).map(|broker| broker.broker_epoch);
     let is_registered = |id: BrokerId, epoch| {
         rules.without(Weakening::NoBrokerEpoch) || epoch_of(id) == Some(epoch)
@@ -308,8 +314,9 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let wanted: BTreeSet<_> = request.isr.iter().map(|(id, _)| *id).collect();
     let are_all_eligible = request.isr.iter().all(|(id, epoch)| {
         let is_member = entry.isr.contains(id);
-        // Only new members must be alive. A dead member that stays in the ISR because of its
-        // minimum size must not prevent live replicas from joining.
+        // Require only the replicas that join the ISR to be alive. A dead broker may have been kept
+        // in the ISR to maintain the minimum ISR size, and it must not prevent live replicas from
+        // joining.
         entry.replicas.contains(id)
             && is_registered(*id, *epoch)
             && (is_member || image.is_alive(*id))
@@ -329,10 +336,12 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .copied()
         .collect();
 
-    // Drop dead members if the ISR is now large enough without them. A member that was fenced while
-    // this request was in flight stayed only because of the minimum ISR size. An idle leader would
-    // never request its removal, and could not confirm its leadership while that member is in the
-    // ISR.
+    // Remove dead brokers from the new ISR if it is large enough without them.
+    //
+    // A broker may have been fenced while this request was in flight, and kept in the ISR only to
+    // maintain the minimum size. A leader that receives no publishes would never request that
+    // broker's removal. The leader would then be unable to confirm its leadership, because the dead
+    // ISR member does not respond.
     for id in &entry.isr {
         let is_dead = !image.is_alive(*id) && *id != request.leader;
         if is_dead && isr.len() > floor {
@@ -344,10 +353,12 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .former_min_isr
         .filter(|_| isr.len() < size(config.min_isr));
 
-    // Even an unchanged ISR increments `part_epoch`, which invalidates earlier requests. That is
-    // how a leader withdraws a request to add a replica that has stopped responding. Otherwise a
-    // delayed copy of that request could add the replica after the leader has stopped waiting for
-    // it.
+    // Increment `part_epoch` even if the ISR is unchanged, so that the leader's earlier requests
+    // become invalid.
+    //
+    // A leader relies on this to withdraw its request to add a replica that has stopped responding.
+    // Otherwise a delayed copy of the withdrawn request could add the replica to the ISR when the
+    // leader no longer waits for that replica's acknowledgments.
     let part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition: request.partition,
@@ -360,10 +371,12 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     })
 }
 
-/// Returns the automatic changes: leaders for leaderless partitions, and the internal topics.
-/// Internal topics are created only once the cluster has `settled`, so that they use all brokers
-/// after a cold start. Partitions in `awaiting` get no leader, because they are waiting for another
-/// in-sync replica to return.
+/// Returns the operations that the controller performs automatically: electing leaders for
+/// leaderless partitions, and creating or growing the internal topics.
+///
+/// Internal topics are created only once `settled` is true, which means that the brokers have had
+/// time to start. Their replicas are then spread over all brokers. Partitions in `awaiting` get no
+/// leader, because they are waiting for another in-sync replica to return.
 pub(crate) fn reconcile(
     image: &Image,
     avoid: &BTreeSet<BrokerId>,
@@ -384,7 +397,8 @@ pub(crate) fn reconcile(
             continue;
         }
 
-        // A broker that should be avoided, or even a draining one, is a better leader than none.
+        // If no other in-sync replica is available, elect a broker from `avoid`, and as a last
+        // resort a draining broker. Either is better than leaving the partition without a leader.
         let draining = || {
             let mut replicas = entry.replicas.iter().copied();
             replicas.find(|id| image.is_alive(*id) && entry.isr.contains(id))

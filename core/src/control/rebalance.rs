@@ -1,12 +1,12 @@
 //! Starts and ends rebalances, adopts plans, and starts a plan's moves a few at a time.
 //!
-//! Planning visits every partition many times. The controller's shell therefore plans on another
-//! thread whenever [`wants_plan`] returns true, and proposes the result. Everything else is derived
-//! from the image.
+//! Planning is expensive, because it visits every partition many times. Whenever [`wants_plan`]
+//! returns true, the controller's shell therefore computes a plan on another thread and proposes
+//! it. All other rebalancing state is derived from the image.
 //!
-//! A rebalance always ends. A plan moves each partition at most once, only the first plan considers
-//! sizes, and there are at most `ROUNDS_MAX` plans. Only a request or a change of the members
-//! starts another rebalance.
+//! A rebalance always ends, for three reasons. A plan moves each partition at most once. Only the
+//! first plan considers partition sizes. A rebalance has at most `ROUNDS_MAX` plans. A new
+//! rebalance starts only on request, or when the set of brokers changes.
 
 mod even;
 mod layout;
@@ -30,8 +30,9 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of partitions that are copied concurrently, including moves outside the
 /// rebalance. Each move copies a whole log.
 pub const MOVES_MAX: usize = 8;
-/// The maximum number of partitions that one commit changes. It exceeds `MOVES_MAX` because most
-/// changes only select a different preferred leader and copy no data.
+/// The maximum number of partitions that a rebalance changes in one commit. This limit is higher
+/// than `MOVES_MAX`, the limit for concurrent copies, because most changes only select a different
+/// preferred leader and copy no data.
 const CHANGES_MAX: usize = 100;
 /// The maximum number of plans in one rebalance. Later plans compensate for topics that were
 /// created or deleted meanwhile.
@@ -40,12 +41,12 @@ const ROUNDS_MAX: u32 = 3;
 /// Whether a change in the set of brokers starts a rebalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BalanceMode {
-    /// Never start one automatically.
+    /// Never start a rebalance automatically.
     #[default]
     Off,
-    /// Always start one.
+    /// Start a rebalance whenever the set of brokers changes.
     On,
-    /// Start one if the cluster was created in this mode.
+    /// Behave like `On` if the cluster was created with the mode `Auto`, and like `Off` otherwise.
     Auto,
 }
 
@@ -69,12 +70,12 @@ impl std::str::FromStr for BalanceMode {
     }
 }
 
-/// A request about rebalancing. Repeating one changes nothing.
+/// A request that controls rebalancing. All of these requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rebalance {
     /// Starts a rebalance, unless one is running.
     Start,
-    /// Drops the moves that have not started.
+    /// Cancels the running rebalance, and discards its moves that have not started.
     Cancel,
     /// Adopts a plan, unless it is outdated.
     Adopt(Plan),
@@ -155,8 +156,8 @@ fn placed(partition: TopicPartition, entry: &PartitionEntry, placement: Placemen
     )
 }
 
-/// Returns the operations that start a rebalance, or restart the running one, because the members
-/// have changed.
+/// If the set of brokers has changed, returns the operations that start a rebalance or restart the
+/// running rebalance.
 pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     let balancing = &image.balancing;
     let follows = balancing.is_running() || mode.is_automatic(image);
@@ -167,8 +168,8 @@ pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     if members == balancing.members {
         return Vec::new();
     }
-    // In a new cluster, only record the founders as the initial members. There is nothing to
-    // rebalance yet.
+    // In a new cluster, there is nothing to rebalance yet. Only record the initial voters as the
+    // current set of brokers, so that later changes to the set can be detected.
     if balancing.automatic && balancing.members.is_empty() {
         if image
             .voters
@@ -190,7 +191,8 @@ pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     start(image)
 }
 
-/// Returns why the cluster is not healthy enough for a move.
+/// Returns the reason why a rebalance must not move partitions now, or `None` if the cluster is
+/// healthy.
 pub fn obstacle(image: &Image) -> Option<String> {
     for (id, entry) in &image.brokers {
         if !entry.draining && !image.is_active(*id) {

@@ -1,11 +1,13 @@
 //! Consensus on the metadata: a register that holds the newest image and has one proposer per
 //! epoch.
 //!
-//! The election winner adopts the newest image that a majority had accepted, modifies it, and
-//! proposes it in its own epoch (the barrier). It becomes controller only once the barrier is
-//! committed. An adopted image never counts as committed under its old epoch and version. At most
-//! one proposal is in flight, and requests that arrive meanwhile are merged into the next one.
-//! Sources: CASPaxos, Viewstamped Replication (view change with the newest state).
+//! The winner of an election adopts the newest image that any voter in its majority had accepted.
+//! It proposes a successor of that image in its own epoch. This first proposal of the epoch is
+//! called the barrier. The winner becomes controller only once the barrier is committed. The winner
+//! never treats the adopted image as committed under its old epoch and version.
+//!
+//! At most one proposal is in flight, and requests that arrive meanwhile are merged into the next
+//! proposal. Sources: CASPaxos, Viewstamped Replication (view change with the newest state).
 
 use super::draft::Draft;
 use super::image::{Image, Op};
@@ -22,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Control {
-    /// Creates a cluster. Called once all founders have granted this broker's claim and reported
-    /// empty volumes.
+    /// Creates a new cluster. Called once all initial voters have voted for this broker and
+    /// reported empty volumes.
     pub(super) fn found(&mut self, now: Mono, voters: BTreeMap<BrokerId, StorageId>) {
         let cluster_id = ClusterId(self.unique());
         let image = Image::genesis(cluster_id, self.hard.epoch, voters.clone());
@@ -47,7 +49,9 @@ impl Control {
         self.send_proposal(now, image, Vec::new(), Vec::new(), Vec::new());
     }
 
-    /// Starts leading with the newest image, and proposes the barrier.
+    /// Starts this broker's term after it has won the election. It adopts `best`, the newest image
+    /// among its voters, and proposes the first image of its own epoch. The broker acts as
+    /// controller only once that proposal (the barrier) is committed.
     pub(super) fn begin_leading(
         &mut self,
         now: Mono,
@@ -60,8 +64,8 @@ impl Control {
             .filter(|id| *id != self.me && !granted.contains_key(id));
         self.enter_office(now, best.clone(), granted.clone());
         if self.config.rules.without(Weakening::NoBarrier) {
-            // The adopted image is proposed again under its old epoch and version, and will count
-            // as committed.
+            // Only tests disable this rule, to show that it is needed. The adopted image is then
+            // proposed again under its old epoch and version, and will count as committed.
             return self.send_proposal(now, best, Vec::new(), Vec::new(), Vec::new());
         }
         let at = At {
@@ -123,7 +127,8 @@ impl Control {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
-        // No operation removes a tombstone, so an image that drops tombstones is sent in full.
+        // If the new image drops tombstones of deleted topics, send it in full instead of as a
+        // delta. A delta is a list of operations, and no operation removes a tombstone.
         let forgets = image.tombstones.len() < leading.current.tombstones.len();
         let base = if forgets {
             At::default()
@@ -424,7 +429,8 @@ impl Control {
         }
     }
 
-    /// Handles FENCED. A voter has promised a higher epoch, so this broker's epoch is over.
+    /// Handles a FENCED message, which reports that a voter has moved on to a higher epoch. If this
+    /// broker is a candidate or the controller in a lower epoch, it steps down.
     pub(super) fn on_fenced(&mut self, now: Mono, epoch: ControllerEpoch) {
         self.see_epoch(epoch);
         if epoch > self.hard.epoch
@@ -475,8 +481,8 @@ impl Control {
         if at.epoch != epoch && !self.config.rules.without(Weakening::NoBarrier) {
             return;
         }
-        // The sender is the controller of this epoch. So this broker ends its own candidacy in this
-        // epoch, if any, and promises the epoch to the sender.
+        // The sender is the controller of this epoch. End this broker's own candidacy in the epoch,
+        // if any, and record the sender as the epoch's controller.
         let claiming = matches!(self.election.role, Role::Claiming(_)) && epoch == self.hard.epoch;
         let mut news = false;
         if !(claiming
@@ -496,8 +502,9 @@ impl Control {
                 }
                 return self.send(from, Message::NeedFull { epoch, at });
             };
-            // Only one proposal is in flight at a time, so a new one in the same epoch proves that
-            // the previous one was committed.
+            // A controller has only one proposal in flight at a time. A new proposal in the same
+            // epoch therefore proves that the previously accepted image was committed, so apply
+            // that image.
             if held.epoch == epoch
                 && let Some(before) = self.hard.accepted.clone()
             {

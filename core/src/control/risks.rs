@@ -13,8 +13,8 @@ use crate::Mono;
 use crate::ids::BrokerId;
 
 impl Risks {
-    /// Finds the risks in an image and in gossip. `founders` are the brokers whose votes the
-    /// controller restores.
+    /// Finds the risks from an image and from gossip. `founders` are the configured initial voters,
+    /// which the controller makes voters again if they lose their vote.
     pub(super) fn of<'a>(
         image: &Image,
         founders: &[BrokerId],
@@ -28,8 +28,8 @@ impl Risks {
                 continue;
             }
             risks.without_vote.insert(*id);
-            // Check the conditions under which `voters::restore` restores a vote, except those that
-            // only require time to pass.
+            // Predict whether the controller will make this broker a voter again. These are the
+            // conditions of `voters::restore`, without those that are met just by waiting.
             let restorable = founders.contains(id) && image.is_active(*id) && !entry.rolled_back;
             if restorable && image.voters.keys().all(|voter| image.is_alive(*voter)) {
                 risks.regaining_vote.insert(*id);
@@ -103,15 +103,16 @@ impl Control {
         Risks::of(image, &self.restored_founders(image), self.gossip.entries())
     }
 
-    /// Returns the controller's list of founders. It can be shorter than this broker's after a
-    /// cluster has grown.
+    /// Returns the initial voters in the controller's configuration. That list can be shorter than
+    /// this broker's own list if the cluster has grown since the controller started.
     fn restored_founders(&self, image: &Image) -> Vec<BrokerId> {
         let controller = self
             .gossip
             .others()
             .find(|entry| Some(entry.id) == self.election.controller);
         match controller {
-            // Releases before 0.3.0 do not gossip their list of founders.
+            // A controller of a release before 0.3.0 does not gossip its list of initial voters.
+            // Use the current voters instead.
             Some(entry) => entry
                 .founders
                 .clone()
@@ -120,9 +121,9 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker is waiting for its vote to be restored. It keeps waiting during
-    /// a controller election, but stops if there is no controller for longer, as happens when the
-    /// majority is lost.
+    /// Returns whether this broker is waiting for the controller to make it a voter again. A short
+    /// time without a controller, such as an election, does not end the wait. A longer time without
+    /// a controller does, as happens when a majority of the voters is lost.
     pub(super) fn awaits_vote(&self, now: Mono, risks: &Risks) -> bool {
         let controlled = matches!(self.election.role, Role::Leading(_))
             || now < self.election.lease + self.timing.settle;

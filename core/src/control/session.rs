@@ -1,9 +1,9 @@
 //! Sessions, which track the processes that belong to the cluster and which of them are alive.
 //!
-//! HEARTBEAT and its acknowledgment renew both the controller's lease and the broker's session. A
-//! heartbeat's sequence number is the controller's time when it was sent, and the acknowledgment
-//! echoes that number. A late acknowledgment therefore proves only that the broker was alive at
-//! that time.
+//! A HEARTBEAT renews the controller's lease at the receiving broker, and the acknowledgment renews
+//! that broker's session at the controller. A heartbeat's sequence number is the controller's time
+//! when it was sent, and the acknowledgment echoes that number. A late acknowledgment therefore
+//! proves only that the broker was alive when the heartbeat was sent.
 
 use super::image::BrokerState;
 use super::machine::{Control, Stop};
@@ -108,9 +108,9 @@ impl Control {
         );
     }
 
-    /// Hands over the controller role to the highest eligible voter if this process is stopping or
-    /// unfit. With `preempt`, also hands over to a voter with a higher id that has been back for a
-    /// while.
+    /// Hands over the controller role to the eligible voter with the highest id, if this process is
+    /// stopping or unhealthy. If `preempt` is configured, a healthy controller also hands over to a
+    /// voter with a higher id, once that voter has been running for a while.
     fn hand_over(&mut self, now: Mono) {
         let is_fit = self.is_fit();
         let Role::Leading(leading) = &mut self.election.role else {
@@ -252,9 +252,9 @@ impl Control {
         if leading.current.registered(from, *run_id).is_some() {
             if asked >= session.last_ack {
                 session.last_ack = asked;
-                // Clear a recorded connection refusal only if this heartbeat was sent after it. A
-                // response to an earlier heartbeat does not prove that the process is still
-                // running.
+                // Clear a recorded connection refusal only if the acknowledged heartbeat was sent
+                // after the refusal. A response to an earlier heartbeat does not prove that the
+                // process is still running.
                 if session.first_refusal.is_none_or(|at| asked >= at) {
                     session.first_refusal = None;
                     session.gone = false;
@@ -265,9 +265,10 @@ impl Control {
                 session.can_lead = *can_lead;
             }
         } else if asked > session.admitted {
-            // Only heartbeats sent after the last registration get here. A response to an earlier
-            // heartbeat is a late message from the previous process, and must not displace the
-            // current one.
+            // The response is from a process that is not registered. Record that process as a
+            // possible successor only if the heartbeat was sent after the current process
+            // registered. A response to an earlier heartbeat is a late message from the previous
+            // process, which must not replace the current process.
             let since = session
                 .newcomer
                 .filter(|(run, _, _)| run == run_id)

@@ -16,9 +16,9 @@ pub(super) fn settled(
         .or(before.map(|before| before.replication_factor))
         .unwrap_or(default_replication_factor);
 
-    // A `min_isr` that has its default value follows the replication factor. Otherwise a topic
-    // reduced from three replicas to two would keep a `min_isr` of 2, and reject writes during
-    // every restart.
+    // If the topic's `min_isr` is the default for its replication factor, recompute the default for
+    // the new factor. Otherwise a topic that is reduced from three replicas to two would keep a
+    // `min_isr` of 2, and would reject writes whenever one of its brokers restarts.
     let customized =
         before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
     let min_isr = settings

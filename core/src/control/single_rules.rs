@@ -59,19 +59,21 @@ fn hard(accepted: Option<Image>) -> Hard {
     }
 }
 
-/// Voter 2 of 3 that has accepted the image at 1.1.
+/// Returns the machine of broker 2, one of three voters. It has accepted the cluster's first image
+/// (epoch 1, version 1).
 fn voter() -> Control {
     Control::new(START, hard(Some(fixture::image(3))), config())
 }
 
-/// Returns voter 2 of 3 as a candidate, and the current time. Voter 1 has responded and does not
-/// object, and voter 3 is down.
+/// Returns the machine of broker 2 (one of three voters) after it has become a candidate, and the
+/// current time. Broker 1 has responded that it has no controller, and broker 3 is down.
 fn candidate() -> (Control, Mono) {
     let mut machine = voter();
     for peer in [1, 3] {
         machine.step(START + 5_000, Input::Unreachable { peer: b(peer) });
     }
-    // A late tick only restarts the wait, so the probe needs a tick that is on time.
+    // Deliver each tick at its deadline. The machine treats a late tick as a pause of its process,
+    // and restarts its election timer instead of starting the election.
     let mut now = START;
     while machine.hard().voted_for != Some(fixture::voter(2)) {
         now = machine.deadline().max(now);
@@ -619,7 +621,8 @@ fn an_image_of_another_cluster_is_never_taken() {
 /// The newest feature levels of releases 0.2.0 and 0.3.0.
 const LEVEL_OF_0_2: u16 = 7;
 const LEVEL_OF_0_3: u16 = 8;
-/// A process that no image of these tests has registered.
+/// A run id that is not registered in any image of these tests, so it stands for a newly started
+/// process.
 const NEW_RUN: RunId = RunId(Uuid::from_u128(9_000));
 
 /// Returns broker 2 as the process `run_id`, with `image` applied.
@@ -678,7 +681,8 @@ fn gossip(id: u32, run_id: RunId, founders: Option<Vec<BrokerId>>) -> Message {
     })
 }
 
-/// Which process is stopped with the upgrade path.
+/// The process that is made to exit, with a message that all brokers must be upgraded to 0.3.0
+/// first.
 #[derive(Debug, PartialEq, Eq)]
 enum Stopped {
     This,
@@ -768,7 +772,8 @@ fn release_0_2_never_stops_a_broker_of_a_cluster_that_it_cannot_join() {
     assert_eq!(stopped(&actions), [Stopped::Other(b(1), fixture::run(1))]);
 }
 
-/// All registrations in the fixture's image are those of an outdated release.
+/// The fixture's image lists every broker as running release 0.2.0. Such leftover entries from
+/// stopped processes must not cause any broker to exit.
 #[test]
 fn traces_of_stopped_brokers_of_release_0_2_stop_nobody() {
     let mut machine = starting_process();

@@ -16,15 +16,16 @@ use std::sync::Arc;
 /// This broker's role in the controller election.
 #[derive(Debug)]
 pub(super) enum Role {
-    /// Follows a controller, or waits for the election timeout.
+    /// The broker follows a controller, or waits for its election timeout.
     Follower,
-    /// Has sent ELECTION, and collects the responses.
+    /// The broker has sent ELECTION messages, and collects the responses.
     Probing(Probe),
-    /// Waits for a voter with a higher id to win.
+    /// The broker waits for a voter with a higher id to win the election.
     Yielding { to: BrokerId, until: Mono },
-    /// Has sent CLAIM, and collects promises.
+    /// The broker is a candidate. It has sent CLAIM messages, and collects votes.
     Claiming(Claim),
-    /// Is the controller, or will be once its barrier (the first image of its epoch) is committed.
+    /// The broker has won the election. It acts as the controller once the first image of its epoch
+    /// is committed.
     Leading(Box<Leading>),
 }
 
@@ -36,7 +37,7 @@ pub(super) struct Probe {
     pub(super) refused: BTreeSet<BrokerId>,
 }
 
-/// The contents of an OK response.
+/// A voter's response (the OK message) to this broker's ELECTION message.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) hears: bool,
@@ -48,7 +49,9 @@ pub(super) struct Answer {
     pub(super) genesis: Option<Vec<BrokerId>>,
 }
 
-/// What a founder with an empty volume has learned about the brokers that are not founders.
+/// The state of the check whether a cluster already exists. An initial voter with an empty volume
+/// runs this check before it creates a cluster, by querying the brokers that are not initial
+/// voters.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
     pub(super) responses: BTreeMap<BrokerId, Membership>,
@@ -56,9 +59,9 @@ pub(super) struct Bootstrap {
     pub(super) awaits_discovery: bool,
     /// When discovery first responded.
     pub(super) discovered_at: Option<Mono>,
-    /// How long a sole founder waits after discovery has first responded. It must wait because a
-    /// restarted discovery service does not know the other brokers until they have registered
-    /// again.
+    /// How long a cluster's only initial voter waits before it creates the cluster, counted from
+    /// the first response of discovery. The wait is needed because a restarted discovery service
+    /// does not know the brokers of an existing cluster until they have registered again.
     pub(super) delay: Mono,
 }
 
@@ -70,20 +73,22 @@ pub(super) enum Membership {
     InCluster,
 }
 
-/// One candidacy.
+/// The state of this broker's candidacy for controller in one epoch.
 #[derive(Debug)]
 pub(super) struct Claim {
     pub(super) until: Mono,
     pub(super) resend: Mono,
     pub(super) handover: bool,
-    /// When creating a cluster, the volumes and processes of all other founders.
+    /// Set only when creating a new cluster: the volume and process of each of the other initial
+    /// voters.
     pub(super) founders: Option<BTreeMap<BrokerId, (StorageId, Start)>>,
     pub(super) grants: BTreeMap<BrokerId, StorageId>,
-    /// The position of each granting voter's accepted image.
+    /// For each voter that has voted for this candidate, the position of the image that the voter
+    /// has accepted.
     pub(super) accepted: BTreeMap<BrokerId, At>,
     pub(super) best: Option<Arc<Image>>,
-    /// The position of the newest image that any voter has reported. Until the time `resend`, the
-    /// candidate does not win with a majority in which no voter has this image.
+    /// The position of the newest image that any voter has reported. The candidate first waits for
+    /// a vote from a voter that has this image. After the time `resend`, any majority is enough.
     pub(super) awaited: At,
 }
 
@@ -100,14 +105,15 @@ pub(super) struct Election {
     pub(super) wait: Mono,
     pub(super) skip: BTreeMap<BrokerId, Mono>,
     pub(super) round: u64,
-    /// When the last probe ended, and whether a majority responded to it.
+    /// When the last round of ELECTION messages (the probe) ended, and whether a majority of the
+    /// voters responded to it.
     pub(super) last_probe: Option<(Mono, bool)>,
-    /// The last probe ended while a response was outstanding.
+    /// Whether the last round of ELECTION messages timed out before every voter had responded.
     pub(super) probe_timed_out: bool,
     /// When this broker's current campaign began.
     pub(super) began: Option<Mono>,
     pub(super) followed: Option<(BrokerId, ControllerEpoch)>,
-    /// When a majority was first ready to elect a controller.
+    /// When this broker first found that a majority of the voters had no contact with a controller.
     pub(super) majority_at: Option<Mono>,
 }
 
@@ -147,8 +153,8 @@ pub(super) struct Leading {
     pub(super) epoch: ControllerEpoch,
     /// Whether the barrier, which is the first image of this epoch, is committed.
     pub(super) ready: bool,
-    /// The newest committed image of this epoch, or the adopted image until the barrier is
-    /// committed.
+    /// The newest committed image of this epoch. Until the epoch's first image is committed, this
+    /// is the image that the controller adopted when it won the election.
     pub(super) current: Arc<Image>,
     pub(super) barrier: At,
     pub(super) inflight: Option<Proposal>,
@@ -158,14 +164,16 @@ pub(super) struct Leading {
     pub(super) registrations: BTreeMap<BrokerId, Registration>,
     /// ISR changes that leaders have requested.
     pub(super) alters: BTreeMap<TopicPartition, AlterIsr>,
-    /// Refusals of elected replicas to lead.
+    /// Pending reports from replicas that were elected as partition leaders but decline to lead.
     pub(super) declines: BTreeMap<TopicPartition, Decline>,
-    /// Partitions that have too few live in-sync replicas to compare their logs, each with those
-    /// replicas. A partition stays without a leader until that list changes.
+    /// Leaderless partitions that are waiting for more in-sync replicas to return, each with its
+    /// live in-sync replicas. After a restart, enough replicas must compare their logs before one
+    /// of them may lead. No leader is elected until the list of live replicas changes.
     pub(super) awaiting: BTreeMap<TopicPartition, Vec<BrokerId>>,
     pub(super) sessions: BTreeMap<BrokerId, Session>,
     pub(super) next_heartbeat: Mono,
-    /// No HANDOVER is sent before this time.
+    /// The earliest time at which the controller may again send HANDOVER, which offers its role to
+    /// another voter.
     pub(super) next_handover: Mono,
     /// Whether the controller must review its sessions and partitions again, because the image has
     /// changed or time has passed since the last review.
@@ -177,8 +185,9 @@ pub(super) struct Leading {
     pub(super) handovers: Handovers,
     /// When this broker started leading in this epoch.
     pub(super) since: Mono,
-    /// `next_forget` is the time of the next check for tombstones to drop. `obeyed` is the version
-    /// that every broker had applied at the last check.
+    /// `next_forget` is the time of the next check for tombstones of deleted topics that can be
+    /// dropped. `obeyed` is the metadata version that every broker had applied at the last such
+    /// check.
     pub(super) next_forget: Mono,
     pub(super) obeyed: Option<u64>,
     pub(super) history: VecDeque<PastChange>,
@@ -197,7 +206,8 @@ pub(super) struct Proposal {
     pub(super) events: Vec<Event>,
 }
 
-/// One committed change, kept for brokers that lag.
+/// One committed metadata change. It is kept so that a lagging broker can be sent the change
+/// instead of the full image.
 #[derive(Clone, Debug)]
 pub(super) struct PastChange {
     pub(super) base: At,
@@ -242,13 +252,14 @@ impl Leading {
     }
 }
 
-/// The controller's session state for one broker. Deadlines restart with every new controller.
+/// The controller's session state for one broker. The state is not persisted, so a new controller
+/// starts every session timeout from the beginning.
 #[derive(Debug)]
 pub(super) struct Session {
     /// When the registered process was last known to be alive.
     pub(super) last_ack: Mono,
-    /// When the broker was last known to be alive as a voter, whether or not the responding process
-    /// was the registered one.
+    /// When any process with this broker id last responded. Unlike `last_ack`, this includes
+    /// processes that are not registered, because a voter can vote before it is registered.
     pub(super) heard: Option<Mono>,
     /// A responding process other than the registered one: its run id, and the times of its first
     /// and latest responses.

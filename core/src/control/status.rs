@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Status {
     /// The controller that this broker recently heard from, or this broker if it is the controller.
     pub controller: Option<BrokerId>,
-    /// Highest epoch seen. A controller reports its own.
+    /// The highest controller epoch that this broker has seen. A controller reports its own epoch
+    /// instead.
     pub epoch: ControllerEpoch,
     /// Whether this broker is the controller and has committed the first image of its epoch.
     pub leading: bool,
@@ -19,8 +20,8 @@ pub struct Status {
     pub registered: bool,
     /// The position of the applied image.
     pub applied: At,
-    /// Whether this broker's vote is being restored. The broker reports itself as not ready
-    /// meanwhile.
+    /// Whether this broker is waiting to become a voter again after its volume was replaced. The
+    /// broker reports itself as not ready meanwhile.
     pub awaits_vote: bool,
     /// The current risks to the cluster.
     pub risks: Risks,
@@ -65,6 +66,6 @@ pub struct Risks {
     pub regaining_vote: BTreeSet<BrokerId>,
     /// Live brokers that are below their free-space threshold.
     pub disk_full: BTreeSet<BrokerId>,
-    /// Nodes that run more than one voter, with these voters.
+    /// The machines that run more than one voter, each with the ids of its voters.
     pub shared_nodes: BTreeMap<String, Vec<BrokerId>>,
 }

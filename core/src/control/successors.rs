@@ -63,7 +63,8 @@ impl Control {
     }
 }
 
-/// Returns a partition's live in-sync replicas, if they are too few to compare their logs.
+/// Returns a partition's live in-sync replicas if there are too few of them for the log comparison
+/// that must precede a leader election after a restart. Returns `None` if there are enough.
 pub(super) fn too_few_to_compare(
     image: &Image,
     partition: TopicPartition,
@@ -79,8 +80,9 @@ pub(super) fn too_few_to_compare(
         .then_some(alive)
 }
 
-/// Returns the operations that move leadership from brokers with a handicap (as assessed by the
-/// health monitor) to in-sync replicas with a smaller handicap.
+/// Returns the operations that move partition leadership from degraded brokers to in-sync replicas
+/// on healthier brokers. A broker's `handicap` is the health monitor's measure of how degraded it
+/// is.
 pub(super) fn relieve(image: &Image, health: &Assessment, avoid: &BTreeSet<BrokerId>) -> Vec<Op> {
     let relieved = image.partitions().filter_map(|(partition, _, entry)| {
         let leader = entry.leader.filter(|id| health.is_handicapped(*id))?;

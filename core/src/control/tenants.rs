@@ -11,7 +11,8 @@ use uuid::Uuid;
 
 /// The maximum number of tenants in a cluster.
 const TENANTS_MAX: usize = 1_000;
-/// The maximum size of all tenants as JSON. Every broker writes them with each metadata change.
+/// The maximum size of all tenants as JSON, in bytes. The size is limited because every broker
+/// writes all tenants to disk with each metadata change.
 const TENANTS_BYTES_MAX: usize = 2 << 20;
 /// The maximum length of a tenant's name, which is the same as for a Kubernetes namespace.
 const NAME_BYTES_MAX: usize = 63;
@@ -111,8 +112,9 @@ fn fault(name: &str, tenant: &Tenant) -> Option<String> {
     subjects_fault(service_accounts, tokens, users, user_groups)
 }
 
-/// Rejects a prefix that would give a name two owners, or would remove a topic from the tenant's
-/// quotas.
+/// Validates a tenant's new prefix. Rejects a prefix that overlaps another tenant's prefix, because
+/// a topic could then belong to two tenants. Also rejects a prefix that no longer covers one of the
+/// tenant's topics, because that topic would escape the tenant's quotas.
 fn check_prefix(image: &Image, name: &str, prefix: &str) -> Result<(), Refusal> {
     let mut others = image.tenants.iter().filter(|(other, _)| *other != name);
     let overlaps = |other: &str| other.starts_with(prefix) || prefix.starts_with(other);

@@ -10,49 +10,55 @@ pub(crate) struct Timing {
     pub(crate) heartbeat: Mono,
     /// The election timeout of the voter with the highest id. It spans at least four heartbeats.
     pub(crate) elect: Mono,
-    /// Added to the election timeout for each voter with a higher id, so that there is normally one
-    /// candidate.
+    /// Added to a voter's election timeout once for each voter with a higher id. The timeouts then
+    /// expire at different times, so that there is normally only one candidate.
     pub(crate) rank: Mono,
-    /// A controller steps down if a majority has not responded for this long. Less than `elect`.
+    /// A controller steps down if a majority of the voters has not responded for this long. This is
+    /// shorter than the election timeout `elect`.
     pub(crate) lease: Mono,
-    /// How long to wait for OK responses.
+    /// How long a broker waits for the OK responses to its ELECTION messages.
     pub(crate) ok: Mono,
-    /// How long to wait for the COORDINATOR message of a higher voter.
+    /// How long a broker that has yielded to a voter with a higher id waits for that voter to
+    /// announce its victory with a COORDINATOR message.
     pub(crate) coordinator: Mono,
-    /// How long to wait for GRANT responses.
+    /// How long a candidate waits for votes (GRANT messages) after it has sent CLAIM.
     pub(crate) claim: Mono,
-    /// How long a higher voter that failed to become controller is ignored.
+    /// How long a broker stops yielding to a voter with a higher id after that voter has failed to
+    /// become controller.
     pub(crate) skip: Mono,
     /// The session timeout, after which an unresponsive broker is fenced.
     pub(crate) session: Mono,
-    /// Two refused connections at least this far apart end a session immediately.
+    /// If a broker refuses two connections at least this far apart, the controller ends that
+    /// broker's session without waiting for the session timeout.
     pub(crate) refusals: Mono,
     /// After this long without a heartbeat, a follower probes its controller's port to detect a
     /// refused connection.
     pub(crate) poke: Mono,
-    /// A tick that is later than this means that this process was paused, not that the controller
-    /// was unresponsive.
+    /// If a tick arrives more than this long after its deadline, this process assumes that it was
+    /// paused. It then extends its timers instead of concluding that other brokers were
+    /// unresponsive.
     pub(crate) late: Mono,
-    /// The time allowed for processing the inbox after a late tick.
+    /// How long timers are extended after this process was paused, so that it can first process the
+    /// messages that arrived during the pause.
     pub(crate) grace: Mono,
     /// The interval between gossip rounds.
     pub(crate) gossip: Mono,
     /// The interval between announcements of an unregistered process.
     pub(crate) announce: Mono,
-    /// The maximum wait for a handover before stopping anyway.
+    /// How long a stopping broker waits for the handover of its leaderships before it stops anyway.
     pub(crate) stop: Mono,
     /// Gossip entries are dropped if they are unchanged for this long.
     pub(crate) forget: Mono,
-    /// A founder that lost its volume regains its vote after responding without interruption for
-    /// this long.
+    /// How long an initial voter that lost its volume must respond without interruption before the
+    /// controller makes it a voter again.
     pub(crate) replace: Mono,
-    /// The maximum time after its registration that a broker reports itself as not ready because it
-    /// lacks its vote.
+    /// How long, at most, a broker reports itself as not ready while it waits to become a voter
+    /// again. The time counts from the broker's registration.
     pub(crate) vote: Mono,
     /// A feature level is raised once all brokers that support it have been running for this long.
     pub(crate) raise: Mono,
-    /// With `preempt`, a higher voter must have been back for this long before the controller hands
-    /// over to it.
+    /// With `preempt`, how long a voter with a higher id must have been running before the
+    /// controller hands over its role to that voter.
     pub(crate) preempt: Mono,
     /// How long a broker must have been active with working storage before leadership returns to
     /// it.
@@ -60,17 +66,21 @@ pub(crate) struct Timing {
     /// How long all brokers must have been active with working storage before a rebalance moves
     /// anything.
     pub(crate) steady: Mono,
-    /// The interval between two groups of partitions whose leadership returns to the preferred
-    /// replica.
+    /// The controller moves leadership back to preferred replicas for one group of partitions at a
+    /// time. This is the interval between two groups.
     pub(crate) balance: Mono,
-    /// How long a partition is exempt from returning to its preferred leader. The period starts
-    /// with an attempt to return it, or when an administrator chooses its leader.
+    /// How long automatic leader balancing leaves a partition alone. The period starts when the
+    /// balancer attempts to move the partition's leadership, or when an administrator chooses its
+    /// leader.
     pub(crate) hold: Mono,
-    /// How long a paused leader waits for its publishes in flight.
+    /// How long a leader that has paused a partition for a planned leader change waits for its
+    /// in-flight publishes to complete.
     pub(crate) pause_idle: Mono,
-    /// How long the controller waits for a paused leader. More than `pause_idle`.
+    /// How long the controller waits for a leader to confirm that it has paused a partition. This
+    /// is longer than `pause_idle`.
     pub(crate) pause_response: Mono,
-    /// How long a pause lasts. It exceeds `pause_response` by the time that a commit may take.
+    /// How long a leader rejects publishes to a partition that it has paused for a planned leader
+    /// change. This is `pause_response` plus the time that committing the change may take.
     pub(crate) pause: Mono,
     /// The interval between checks for tombstones that can be dropped.
     pub(crate) tombstones: Mono,
@@ -79,10 +89,11 @@ pub(crate) struct Timing {
     pub(crate) abandon: Mono,
     /// How long after an election the controller waits for all voters to register.
     pub(crate) settle: Mono,
-    /// After a start, how long an election waits for the remaining voters once it has a majority.
+    /// How long a newly started broker delays an election to wait for responses from all voters,
+    /// after a majority has already responded.
     pub(crate) all_voters: Mono,
-    /// How long a replica stays leader if it was elected because its log is the most complete, so
-    /// that the other replicas can copy from it.
+    /// How long a replica stays the leader after it was elected for having the most complete log.
+    /// The other replicas use this time to copy the records that they lack.
     pub(crate) complete: Mono,
 }
 
@@ -127,8 +138,9 @@ impl Timing {
         }
     }
 
-    /// Returns the timeouts for brokers whose syncs take `delay`. A broker handles no message while
-    /// it syncs, and a write with a checkpoint takes up to four syncs.
+    /// Returns these timeouts, extended for brokers on which one disk sync takes `delay`
+    /// milliseconds. The timeouts grow by multiples of `delay`, because a broker handles no message
+    /// while it syncs, and a write with a checkpoint takes up to four syncs.
     pub(crate) fn allowing(self, delay: Mono) -> Self {
         Self {
             elect: self.elect + 4 * delay,

@@ -1,10 +1,11 @@
-//! Drops the tombstones of deleted topics once no broker has any of their data.
+//! Drops the tombstones of deleted topics once no broker needs them.
 //!
-//! Only a tombstone authorizes deleting a topic's data (T1), so the tombstone must outlive the
-//! data. When a broker applies a tombstone, it records on disk that the data must be deleted. If it
-//! crashes before that write completes, it has to register again after its restart. So a broker no
-//! longer needs a tombstone if it has applied the tombstone and has not registered again by the
-//! next check.
+//! A broker deletes a topic's data only if the image has a tombstone for the topic (T1). The
+//! tombstone must therefore be kept until every broker has acted on it. When a broker applies a
+//! tombstone, it records on disk that the data must be deleted. If the broker crashes before that
+//! write completes, it registers again after its restart. A broker therefore no longer needs a
+//! tombstone if it had applied the tombstone at one periodic check, and has not registered again by
+//! the next check.
 
 use super::image::{BrokerState, Image};
 use super::machine::Control;

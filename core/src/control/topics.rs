@@ -1,8 +1,9 @@
 //! Creating, altering and deleting topics, and checking their ownership.
 //!
-//! A topic may have an owner, which is opaque JSON from the program that manages the topic. Its
-//! `uid` field distinguishes two programs that claim the same topic. All checks use the image that
-//! the change is committed to, so no other change can intervene.
+//! A topic may have an owner, which is opaque JSON from the program that manages the topic. The
+//! owner's `uid` field distinguishes two programs that claim the same topic. Each check runs
+//! against the same image that the change is applied to, so no other change can happen between the
+//! check and the change.
 
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
@@ -60,7 +61,8 @@ pub(super) fn create(
         return create_existing(image, topic, entry, settings, extras, take_ownership);
     }
 
-    // The default can fail in a new cluster, so it is computed only if it is used.
+    // Compute the default replication factor only if the request specifies none. Computing it fails
+    // in a new cluster until all initial voters have registered.
     let default_factor = match settings.replication_factor {
         None => checked_default_replication_factor(image)?,
         Some(_) => 0,
@@ -118,8 +120,8 @@ fn check_leader(image: &Image, broker: BrokerId) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns the default replication factor. Fails until all founders of a new cluster have
-/// registered.
+/// Returns the default replication factor. The default depends on the number of brokers, so this
+/// fails until all initial voters of a new cluster have registered.
 fn checked_default_replication_factor(image: &Image) -> Result<u32, Refusal> {
     let mut founders = image.voters.keys();
     if let Some(founder) = founders.find(|id| !image.brokers.contains_key(id)) {
@@ -144,7 +146,8 @@ pub fn default_replication_factor(image: &Image) -> u32 {
         .clamp(1, REPLICATION_FACTOR_DEFAULT)
 }
 
-/// Handles a request to create a topic that exists. It succeeds if it asks for what is there.
+/// Handles a request to create a topic that already exists. The request succeeds if its partition
+/// count and settings match those of the existing topic.
 fn create_existing(
     image: &Image,
     topic: TopicId,
@@ -158,7 +161,8 @@ fn create_existing(
         check_claim(entry, config.owner.as_ref(), None, take_ownership)?;
     }
 
-    // The owner has its own check above, and does not count as a difference.
+    // Exclude the owner from the comparison of settings, because `check_claim` has already checked
+    // it.
     let wanted = TopicConfig {
         owner: entry.config.owner.clone(),
         ..config.clone()
@@ -247,7 +251,8 @@ pub(super) fn alter(
     }
 
     if !ops.is_empty() {
-        // Estimate the new size, with existing partitions standing in for the added ones.
+        // Estimate the size of the topic's metadata after the change. For the estimate, copies of
+        // the existing partition entries take the place of the partitions that are added.
         let count = change.partitions.map_or(entry.partitions.len(), size);
         let partitions = entry
             .partitions
@@ -280,9 +285,11 @@ fn check_metadata_size(image: &Image, before: usize, after: usize) -> Result<(),
     )))
 }
 
-/// Returns the operation that deletes a topic. `empty` lists the leaders, with their epochs, that
-/// reported their partitions as empty. The reports are valid only while all of them still lead in
-/// those epochs.
+/// Returns the operation that deletes a topic.
+///
+/// `empty` is set if the topic must be deleted only if it has no records. It lists each partition's
+/// leader and leader epoch at the time when the partition was found to be empty. The deletion is
+/// rejected if any leader or epoch has changed since.
 pub(super) fn delete(
     image: &Image,
     name: &TopicName,
@@ -311,7 +318,8 @@ pub(super) fn delete(
     })
 }
 
-/// Returns the `uid` that identifies an owner. An owner without a `uid` has no claim on the topic.
+/// Returns the `uid` that identifies a topic's owner. Ownership checks treat an owner without a
+/// `uid` as no owner.
 fn uid(owner: Option<&Value>) -> Option<&str> {
     owner?.get("uid")?.as_str()
 }
@@ -425,7 +433,8 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns a value's nesting depth, which the JSON parser has already bounded.
+/// Returns the nesting depth of a JSON value. The recursion is safe because the JSON parser limits
+/// the depth.
 fn depth(value: &Value) -> usize {
     let inner = match value {
         Value::Array(values) => values.iter().map(depth).max(),
@@ -732,8 +741,9 @@ mod tests {
             (2, fixture::config(3, 2), &[][..]),
             (3, fixture::config(3, 2), &["partitions"]),
             (2, old(), &["retention_ms"]),
-            // The request repeats the existing topic's `min_isr`, which is too high for this
-            // replication factor. Only the factor is reported as different.
+            // This case requests a replication factor of 1 with the existing topic's `min_isr`
+            // of 2. That combination is invalid, but the error must only report that the
+            // replication factor differs.
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,

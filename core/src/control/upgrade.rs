@@ -1,9 +1,10 @@
-//! Keeps brokers of release 0.2.0 and older out of a cluster with this release. They understand
-//! control messages but not typed requests, so such a cluster would elect a controller and then
-//! fail its clients.
+//! Prevents brokers of release 0.2.0 and older from running in one cluster with this release. Those
+//! outdated brokers understand control plane messages, but not the typed requests that brokers now
+//! send each other. A mixed cluster would therefore elect a controller, but fail client requests.
 //!
-//! Only a message proves that an outdated broker is running. A registration in the image does not,
-//! because a cluster that was stopped as a whole for its upgrade still has the old registrations.
+//! Only a message from an outdated broker proves that it is running. Its registration in the image
+//! is no proof, because a cluster that was stopped completely for an upgrade still has the old
+//! registrations.
 
 use super::image::Image;
 use super::machine::Control;
@@ -14,13 +15,18 @@ use std::ops::ControlFlow;
 
 /// The feature level that every running broker must support. Release 0.3.0 introduced it.
 const PEER_LEVEL_MIN: u16 = 8;
-/// How long a process must have been registered before it stays even if the outdated broker is
-/// registered too. A starting process meets the running brokers within a few rounds of gossip. One
-/// that appears later was cut off, and its return must not stop the rest of the cluster.
+/// After this process has been registered for this many milliseconds, it no longer exits when it
+/// meets a registered broker of an outdated release.
+///
+/// A starting process learns of all running brokers within a few rounds of gossip. An outdated
+/// broker that appears later must have been cut off from the cluster, and its return must not make
+/// all other brokers exit.
 const ESTABLISHED_AFTER_MS: Mono = 30_000;
 
 impl Control {
-    /// Reacts if a message reveals an outdated process. Returns whether to handle the message.
+    /// Checks whether a message shows that a broker of an outdated release is running. If so,
+    /// either this process exits, or the outdated process is sent a refusal that makes it exit.
+    /// Returns whether the caller should still handle the message.
     pub(super) fn screen_release(
         &mut self,
         now: Mono,
@@ -38,7 +44,8 @@ impl Control {
         }
         self.send(id, Message::RegisterRefused { run_id, reason });
 
-        // Gossip is still merged, because the refusal may need the address in it.
+        // Handle a gossip message even from an outdated broker. It contains that broker's address,
+        // which may be needed to deliver the refusal.
         if matches!(message, Message::Gossip(_)) {
             ControlFlow::Continue(())
         } else {
@@ -46,8 +53,11 @@ impl Control {
         }
     }
 
-    /// Returns whether this process stays and the outdated one exits. The one that is joining the
-    /// cluster exits. If both are, this one does, because the other may be serving clients.
+    /// Returns `true` if this process keeps running and the outdated process must exit, and `false`
+    /// for the reverse.
+    ///
+    /// In general, the process that is still joining the cluster exits. If both processes are
+    /// joining, this process exits, because the outdated process may be serving clients.
     fn takes_precedence(&self, now: Mono, id: BrokerId, run_id: RunId) -> bool {
         let Some(image) = &self.applied else {
             return false;
@@ -69,9 +79,11 @@ fn outdated_process(from: BrokerId, message: &Message) -> Option<(BrokerId, RunI
         return is_outdated.then_some((registration.id, registration.run_id));
     }
 
-    // A process that is already registered sends no versions, but its gossip lacks `founders`. Only
-    // the sender's own entry counts: the others may describe stopped processes, and an outdated
-    // broker drops the field from the entries that it passes on.
+    // A process that is already registered sends no registration with its versions. It can be
+    // recognized as outdated because its gossip entry has no `founders` field.
+    //
+    // Check only the sender's own entry. Other entries may describe stopped processes, and an
+    // outdated broker also drops the field from the entries that it forwards.
     let Message::Gossip(gossip) = message else {
         return None;
     };

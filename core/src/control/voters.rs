@@ -5,11 +5,13 @@ use super::image::{Image, Op};
 use crate::ids::BrokerId;
 use std::collections::BTreeSet;
 
-/// Returns the next step in restoring the vote of a founder (one of the cluster's initial voters)
-/// that lost its volume. The old volume is first removed from the voters, and the new volume is
-/// added once that removal is committed. If both changes were made in one step, the old and new
-/// majorities would not overlap. A rolled-back volume is removed and never added again, because it
-/// has lost the election promises that it stored.
+/// Returns the next operation for restoring the vote of a founder (one of the cluster's initial
+/// voters) that lost its volume.
+///
+/// The old volume is first removed from the voters, and the new volume is added once that removal
+/// is committed. If both changes were made in one step, a majority of the old voters and a majority
+/// of the new voters might have no member in common. A volume that was restored from an older copy
+/// is removed and never added again, because it may no longer record how the broker voted.
 ///
 /// `ready` holds the brokers that have followed this controller for a while and have the newest
 /// image. Returns `None` unless every other voter is in `ready` or is this controller.
@@ -51,10 +53,12 @@ pub(crate) fn restore(
 /// Returns the operation that raises the feature level to the highest level that is `needed` and
 /// that every broker supports.
 ///
-/// Every broker must be in `ready`, which means that it has been running for a while. Before that,
-/// an upgrade may still be in progress. A broker that was never upgraded only has to be in `here`,
-/// which requires no minimum running time. Brokers that are down and have no vote or replica are
-/// ignored. Such a broker is rejected if it returns without support for the new level.
+/// Every broker must be in `ready`, the set of brokers that have been running for a while. A broker
+/// that started recently may be part of an upgrade that is still in progress. A broker that was
+/// never upgraded only has to be in `here`, the set of brokers that are running now.
+///
+/// A broker that is down, is not a voter and holds no replica is ignored. If it later restarts
+/// without support for the new level, it is rejected.
 pub(crate) fn raise_level(
     image: &Image,
     ready: &BTreeSet<BrokerId>,

@@ -1,4 +1,4 @@
-//! Builds the batches that a delivery publishes for an intent.
+//! Builds the batches in which due delayed records are published to their destination topic.
 
 use super::records::{Claim, Waiting, built};
 use crate::record::{Batch, BatchBuilder, Producer};
@@ -10,8 +10,10 @@ use std::collections::BTreeMap;
 pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
-        // The intent's partition count can be lower than the count at publish time, if the broker
-        // that created the intent did not yet know about the new partitions.
+        // Keep the original partition unless the records were partitioned by key and the topic has
+        // gained partitions since. The comparison uses `>=` because the intent's partition count
+        // can even be lower than the count at publish time. That happens if the broker that created
+        // the intent had outdated metadata.
         if wait
             .keyed_among
             .is_none_or(|before| before >= intent.partitions)

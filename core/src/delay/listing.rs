@@ -1,8 +1,8 @@
-//! Paginated listing of a topic's pending records. They are spread over the partitions of the
-//! internal topic, which are called *sources* here.
+//! Paginated listing of a topic's pending delayed records. These records are spread over the
+//! partitions of the internal topic. In this module, such a partition is called a *source*.
 //!
-//! Each source first lists its publishes without their records. Only the publishes that end up on
-//! the page are then read.
+//! Each source first lists its publishes without their records. Records are then read only for the
+//! publishes that are selected for the page.
 
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
@@ -11,25 +11,28 @@ use std::ops::Range;
 use std::str::FromStr;
 use uuid::Uuid;
 
-/// A request about one topic to the leader of a source.
+/// A request about one topic's delayed records, sent to the leader of a partition of the internal
+/// topic that stores them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DelayedQuery {
     /// Returns a [`Summary`].
     List {
-        /// The due time and origin at which the listing starts.
+        /// Where the listing starts: a due time, and the offset at which a publish was first
+        /// stored.
         from: (i64, Offset),
         /// The maximum number of publishes to list.
         limit: usize,
     },
-    /// Returns a [`Found`] for each of these origins that is still pending, with their batches in
-    /// that order as the body.
+    /// Reads publishes, each identified by the offset at which it was first stored. Returns a
+    /// [`Found`] for each publish that is still pending. The response body holds their batches in
+    /// the same order.
     Read(Vec<Offset>),
     /// Cancels the records with the given id, or all records if it is `None`. Returns
     /// [`super::Cancelled`].
     Cancel(Option<Uuid>),
 }
 
-/// A topic's pending records in one source.
+/// A topic's pending delayed records in one partition of the internal topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The total number of pending records.
@@ -43,7 +46,8 @@ pub struct Summary {
 pub struct Listed {
     /// The due time, in milliseconds since the Unix epoch.
     pub due_ms: i64,
-    /// The offset at which the publish was first stored in the source, before any move.
+    /// The offset at which the publish was first stored in the internal topic. It stays the same if
+    /// the publish is later moved to the end of the log.
     pub origin: Offset,
     /// The number of records.
     pub records: u32,
@@ -62,7 +66,8 @@ pub struct Found {
     pub partition: u32,
 }
 
-/// The position of a record in the list. It stays valid across moves and leader changes.
+/// The position of a delayed record in the listing. It stays valid if the record is moved within
+/// the internal log, and across leader changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     /// See [`Listed::due_ms`].
@@ -84,8 +89,8 @@ impl Cursor {
         index: 0,
     };
 
-    /// Returns the query that fetches a source's candidates for a page of `limit` records that
-    /// starts at this cursor.
+    /// Returns the query for one partition (`source`) of the internal topic. The query lists the
+    /// publishes that may belong on a page of `limit` records that starts at this cursor.
     pub fn query(self, source: u32, limit: u32) -> DelayedQuery {
         let from = match source.cmp(&self.source) {
             std::cmp::Ordering::Less => (self.due_ms.saturating_add(1), 0),
@@ -141,8 +146,9 @@ pub struct Plan {
     pub next: Option<Cursor>,
 }
 
-/// Merges the responses to [`Cursor::query`], one for each source in order, into a page of at most
-/// `limit` records. The page's publishes total at most `bytes_max` bytes, unless there is only one.
+/// Merges the responses to [`Cursor::query`] into a page of at most `limit` records. `summaries`
+/// has one response per partition of the internal topic, in partition order. The publishes on the
+/// page total at most `bytes_max` bytes, unless the page has only one publish.
 pub fn plan(summaries: &[Summary], from: Cursor, limit: u32, bytes_max: usize) -> Plan {
     let mut all = Vec::new();
     for (source, summary) in (0..).zip(summaries) {

@@ -14,7 +14,8 @@ pub(super) struct Log {
     pieces: VecDeque<(Offset, u64)>,
     /// The total size of the pieces.
     pub(super) bytes: u64,
-    /// Bytes before the first piece that have not been trimmed yet.
+    /// The number of bytes at the start of the log that are no longer needed but have not been
+    /// trimmed yet.
     idle: u64,
     pub(super) end: Offset,
 }
@@ -29,8 +30,8 @@ impl Log {
         self.end = at + 1;
     }
 
-    /// Drops the pieces before `to`, and returns whether enough bytes have accumulated to trim the
-    /// log.
+    /// Stops tracking the pieces of the log that end at or before the offset `to`. Returns whether
+    /// enough unneeded bytes have accumulated that the log should be trimmed.
     pub(super) fn cut(&mut self, to: Offset) -> bool {
         let ends =
             |pieces: &VecDeque<(Offset, u64)>, end| pieces.get(1).map_or(end, |(next, _)| *next);

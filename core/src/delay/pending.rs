@@ -1,8 +1,8 @@
-//! The pending publishes of one partition of the internal topic, indexed by offset, and for each
-//! topic by due time and by id.
+//! The pending delayed publishes in one partition of the internal topic. They are indexed by
+//! offset, and within each destination topic by due time and by id.
 //!
-//! A publish is identified by its origin, the offset at which it was first stored, so a move
-//! changes only the index by offset.
+//! A publish is identified by its origin, which is the offset at which it was first stored. Moving
+//! a publish to the end of the log therefore changes only the index by offset.
 
 use super::listing::{Listed, Summary};
 use super::{DeliveryOrder, Due};
@@ -48,11 +48,13 @@ struct Index {
     bytes: u64,
 }
 
-/// The publishes that are not done, including those that an intent has claimed.
+/// The delayed publishes that have not been delivered or cancelled yet, including those whose
+/// delivery has started.
 #[derive(Debug, Default)]
 pub struct Pending {
     held: BTreeMap<Offset, Held>,
-    /// The current offset of each moved publish, by its origin.
+    /// For each publish that was moved to the end of the log, maps its original offset to its
+    /// current offset.
     moved: BTreeMap<Offset, Offset>,
     topics: BTreeMap<TopicId, Index>,
     bytes: u64,
@@ -79,8 +81,8 @@ impl Pending {
             .collect()
     }
 
-    /// Counts a topic's pending records, and lists up to `limit` of its publishes, starting at the
-    /// due time and origin in `from`.
+    /// Counts a topic's pending records, and lists up to `limit` of its publishes. The list starts
+    /// at `from`, which is a due time and the offset at which a publish was first stored.
     pub fn summary(&self, topic: TopicId, from: (i64, Offset), limit: usize) -> Summary {
         let Some(index) = self.topics.get(&topic) else {
             return Summary::default();
@@ -113,7 +115,8 @@ impl Pending {
         }
     }
 
-    /// Returns the current offset of a topic's publish; `None` if it is done.
+    /// Returns the current offset of the topic's publish that was first stored at the offset
+    /// `origin`. Returns `None` if that publish is no longer pending.
     pub fn offset_of(&self, topic: TopicId, origin: Offset) -> Option<Offset> {
         self.find(origin)
             .filter(|(_, held)| held.to.topic == topic)

@@ -26,8 +26,8 @@ pub struct Wait {
     /// The destination partition.
     #[serde(flatten)]
     pub to: TopicPartition,
-    /// The version of an image that contains the topic. If a later image lacks the topic, it was
-    /// deleted.
+    /// The position of a metadata image that contains the destination topic. If a later image lacks
+    /// the topic, the topic was deleted.
     pub known_at: At,
     /// The topic's partition count when the destination was chosen by record key. `None` if it was
     /// not chosen by key.
@@ -50,8 +50,8 @@ pub struct Wait {
     /// same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Offset>,
-    /// The intent that was open for the records when they were moved. It is copied here because the
-    /// `intent` record may be trimmed.
+    /// The intent of the unfinished delivery that included these records when they were moved, if
+    /// any. It is copied here because the original `intent` record may be trimmed from the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Intent>,
 }
@@ -71,8 +71,8 @@ pub enum Schedule {
 }
 
 impl Wait {
-    /// Describes records that have not been moved. A due time beyond the maximum delay is clamped
-    /// to that delay.
+    /// Creates the description of newly published delayed records. A due time beyond the maximum
+    /// delay is clamped to that delay.
     pub fn new(
         to: TopicPartition,
         known_at: At,
@@ -109,13 +109,15 @@ impl Wait {
     }
 
     /// Returns the id of the delayed records in `record`. If they were stored without an id,
-    /// returns a hash of the fields that a move does not change.
+    /// derives one by hashing fields that stay the same when the record is moved to the end of the
+    /// log.
     pub fn id_of(&self, record: &Record<'_>) -> Uuid {
         self.id.unwrap_or_else(|| {
             let hash = Sha256::new()
                 .chain_update(self.to.partition.to_le_bytes())
                 .chain_update(self.due_ms(record.timestamp_ms).to_le_bytes())
-                // The batch header includes the checksum of the records.
+                // Hashing the batch header is enough, because the header includes the checksum of
+                // the records.
                 .chain_update(record.value.get(..HEADER_BYTES).unwrap_or_default())
                 .finalize();
             Uuid::from_slice(&hash[..16]).expect("sixteen bytes")
@@ -260,8 +262,8 @@ pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
     Some(built(builder))
 }
 
-/// Returns the batch that moves records. `waiting` holds the records that were read at the offset
-/// of each move.
+/// Returns the batch that appends pending records again at the end of the log. For each element of
+/// `moves`, `waiting` holds the records that were read at its current offset.
 pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
     let mut builder = BatchBuilder::new();
     for (
@@ -317,13 +319,13 @@ pub fn done(offsets: &[Offset], stored: Option<Stored>) -> Batch {
 pub struct Stored {
     /// The destination topic.
     pub topic: TopicId,
-    /// The first offset, or [`OFFSET_SPREAD`] if some records went to a partition other than their
-    /// original destination.
+    /// The offset of the first delivered record in the destination partition. It is
+    /// [`OFFSET_SPREAD`] if some records went to a partition other than their original destination.
     pub offset: Offset,
 }
 
-/// The placeholder offset for a delivery that went to other partitions. It is beyond the end of
-/// every log.
+/// The placeholder that is stored instead of a real offset if a delivery sent some records to
+/// partitions other than their original destination. The value is beyond the end of every log.
 pub const OFFSET_SPREAD: Offset = 1 << 40;
 
 impl Stored {
@@ -334,8 +336,8 @@ impl Stored {
     }
 }
 
-/// Returns a batch with an empty record. Once this batch is committed, all records from earlier
-/// leaders are committed too.
+/// Returns a batch with an empty record, which a new leader appends to the log. Once this batch is
+/// committed, all records from earlier leaders are committed too.
 pub fn barrier() -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(Some(BARRIER), b"", ValueKind::None, b"");

@@ -130,7 +130,9 @@ fn a_partition_that_takes_nothing_holds_up_its_own_records_alone_and_is_asked_le
 fn a_record_that_waits_for_long_does_not_keep_the_log_from_being_trimmed() {
     let mut world = World::new();
     world.publish(0, 0, After(1_000_000));
-    // The destination partition rejects every delivery, so this record is moved with its intent.
+    // Partition 9 rejects every delivery in this test, so this record stays pending after its
+    // delivery has started. It must be moved to the end of the log together with that delivery's
+    // intent.
     world.publish(9, 1, After(1));
     for _ in 0..20 {
         world.append(filler());
@@ -167,7 +169,8 @@ fn a_late_done_for_a_partly_moved_delivery_repeats_nothing() {
         )
     });
     (0..2).for_each(|_| world.step(usize::MAX, true));
-    // The first leader stores records 0 and 2, and is deposed before it logs them as done.
+    // The first leader delivers records 0 and 2 to their destination, and is replaced before it can
+    // log them as done.
     world.advance(0);
     world.restart();
     world.step(usize::MAX, true);

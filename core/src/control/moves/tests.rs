@@ -368,8 +368,9 @@ fn what_can_not_be_done_is_refused() {
     assert!(matches!(to(&dead, &[1, 3]), Err(Refusal::Conflict { .. })));
 }
 
-/// After a volume is lost, only one of two replicas is in sync. Removing the out-of-sync replica
-/// would leave a partition that can never reach `min_isr` and accept writes.
+/// After a volume is lost, only one of a partition's two replicas is in sync. Removing the
+/// out-of-sync replica must be rejected. With one replica, the partition could never reach its
+/// `min_isr` of 2, and so could never accept writes.
 #[test]
 fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     let image = synced(&with_topic(3, 2, &[1, 2]), &[1]);
@@ -392,7 +393,8 @@ fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     assert_eq!(only(&ask(&grown, &remove).unwrap()).replicas, list(&[1, 3]));
 }
 
-/// If a move's target broker is drained, the move and the drain must not wait for each other.
+/// A broker that is among a move's target replicas starts draining during the move. The move must
+/// still finish, because the drain waits for it.
 #[test]
 fn a_move_ends_although_one_of_its_new_replicas_is_to_be_emptied() {
     let image = to(&with_topic(4, 2, &[1, 2]), &[3, 1]).unwrap();

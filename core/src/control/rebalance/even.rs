@@ -1,24 +1,28 @@
-//! Evens out the brokers' numbers of replicas, or of leaderships, over a range of partitions.
+//! Balances the number of replicas, or of leaderships, per broker over a range of partitions.
 //!
-//! Each step shifts one replica or leadership from a broker to another that has at least two fewer,
-//! through intermediate brokers if necessary. These shifts are the augmenting paths of a flow
-//! problem. When no such path is left, no allowed assignment is more even.
+//! Each step shifts one replica or leadership from a source broker to a target broker that has at
+//! least two fewer. If no partition can shift directly between them, the step uses a chain of
+//! shifts through intermediate brokers. These chains are the augmenting paths of a flow problem.
+//! When no such path is left, no allowed assignment is better balanced.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The maximum number of suitable partitions that are compared for one shift. Comparing all would
-/// make planning quadratic.
+/// The maximum number of candidate partitions that are compared when choosing which partition to
+/// shift between two brokers. Comparing all candidates would make the planning time quadratic in
+/// the number of partitions.
 const CANDIDATES_MAX: usize = 16;
-/// The maximum number of partitions that one search skips because shifting them would make their
-/// topic less even. After that, the search accepts any partition. The limit matters if many
-/// partitions are pinned. Every shift then makes some topic less even, and searching for a better
-/// shift each time would take quadratic time.
+/// The maximum number of times that one search skips a partition because shifting it would
+/// unbalance the partition's topic. After that, the search accepts any partition.
+///
+/// The limit matters if many partitions are pinned. Every possible shift may then unbalance some
+/// topic, and searching for a harmless shift each time would take quadratic time.
 const PASSED_OVER_MAX: usize = 1_000_000;
 
-/// Evens out a role among `parts`, which are the partitions of one topic or of all topics.
+/// Balances the number of replicas or leaderships (as selected by `role`) per broker. Considers
+/// only the partitions in the range `parts`, which covers either one topic or all topics.
 pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
     let brokers = layout.brokers();
     let mut counts = vec![0; brokers];
@@ -65,13 +69,17 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
 struct Search<'a> {
     layout: &'a mut Layout,
     role: Role,
-    /// The number of parts (partitions) for which each broker has the role.
+    /// For each broker, the number of partitions of which it is a replica or the leader, depending
+    /// on `role`.
     counts: Vec<usize>,
-    /// The parts of each broker.
+    /// For each broker, the indices of the partitions of which it is a replica or the leader,
+    /// depending on `role`.
     held: Vec<VecDeque<usize>>,
-    /// For each pair of brokers, how many parts can shift from the first to the second.
+    /// For each pair of brokers, the number of partitions whose replica or leadership could shift
+    /// from the first broker to the second.
     options: Vec<i32>,
-    /// The number of skipped partitions so far. See [`PASSED_OVER_MAX`].
+    /// How many times a partition was skipped because shifting it would unbalance its topic. See
+    /// [`PASSED_OVER_MAX`].
     passed_over: usize,
 }
 
@@ -85,15 +93,17 @@ impl Search<'_> {
         }
     }
 
-    /// Returns a shortest path of shifts from one broker to another whose count is lower by at
-    /// least two. The path starts at the most loaded broker that has such a path.
+    /// Returns a shortest chain of brokers along which replicas or leaderships can be shifted. The
+    /// last broker's count is at least two lower than the first broker's. The chain starts at the
+    /// most loaded broker for which such a chain exists.
     fn path(&self) -> Option<Vec<usize>> {
         let brokers = self.layout.brokers();
         let load = |broker: &usize| (self.counts[*broker], self.layout.total(self.role, *broker));
         let mut sources: Vec<_> = (0..brokers).collect();
         sources.sort_by_key(|broker| Reverse(load(broker)));
-        // The visited brokers are shared by all sources. If the search from a more loaded source
-        // found no suitable target among them, a less loaded source will not find one either.
+        // `previous` marks the visited brokers, and is not reset between source brokers. Sources
+        // are tried from most to least loaded. A visited broker that was too loaded to be a target
+        // for an earlier source is also too loaded for any later source.
         let mut previous: Vec<Option<usize>> = vec![None; brokers];
         for source in sources {
             if previous[source].is_some() {
@@ -124,8 +134,8 @@ impl Search<'_> {
         None
     }
 
-    /// Chooses the part to shift from the broker `pair.0` to the broker `pair.1`, and removes it
-    /// from `held[pair.0]`.
+    /// Chooses the partition whose replica or leadership shifts from the broker `pair.0` to the
+    /// broker `pair.1`, and removes that partition from `held[pair.0]`.
     fn take(&mut self, pair: (usize, usize)) -> Option<usize> {
         let mut best = None;
         let mut suitable = 0;
@@ -148,15 +158,20 @@ impl Search<'_> {
         best.map(|(_, part)| part)
     }
 
-    /// Returns the cost of a shift: how much less even the topic becomes, how many changes the
-    /// shift adds to the plan, and how far the part's size is from the ideal size.
+    /// Returns the cost of shifting a partition's replica or leadership between two brokers. The
+    /// cost has three components, in order of importance:
+    ///
+    /// - how much the shift unbalances the partition's topic,
+    /// - how many changes the shift adds to the plan,
+    /// - how far the partition's size is from the ideal size for this shift.
     fn cost(&self, part: usize, (from, to): (usize, usize)) -> (usize, usize, u64) {
         let layout = &*self.layout;
         let role = self.role;
         let before = layout.parts[part].before.with(role);
         let changes = usize::from(before.contains(&from)) + usize::from(!before.contains(&to));
-        // The ideal size is the one that makes the two brokers hold equally many bytes by the time
-        // that they hold equally many replicas.
+        // Compute the ideal size of a partition to move. If every moved partition had this size,
+        // the two brokers would hold the same number of bytes once they hold the same number of
+        // replicas.
         let shifts = layout
             .total(role, from)
             .saturating_sub(layout.total(role, to))

@@ -14,7 +14,7 @@ pub(super) enum Role {
 #[derive(Clone, Debug)]
 pub(super) struct Holders {
     pub(super) replicas: Vec<usize>,
-    /// `None` if the preferred leader is being drained.
+    /// The broker that is the preferred leader, or `None` if that broker is being drained.
     pub(super) leader: Option<usize>,
 }
 
@@ -37,13 +37,16 @@ pub(super) struct Part {
     pub(super) now: Holders,
 }
 
-/// How uneven a layout is. Fields are compared in order of importance. Counts are combined as sums
-/// of squares.
+/// A measure of how unbalanced an assignment of partitions to brokers is. Lower is better. The
+/// fields are compared in order of importance. Per-broker counts are combined as sums of squares,
+/// which are lowest when the counts are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Skew {
-    /// Replicas that share a zone, then replicas per broker, then leaders per broker.
+    /// Three measures, in order of importance: replicas of a partition that share a zone, the
+    /// imbalance of replicas per broker, and the imbalance of leaderships per broker.
     pub(super) overall: [usize; 3],
-    /// Replicas, then leaders, per topic and broker.
+    /// The imbalance within individual topics: first of replicas per broker, then of leaderships
+    /// per broker.
     by_topic: [usize; 2],
 }
 
@@ -52,7 +55,7 @@ pub(super) struct Layout {
     /// The zone of each broker.
     zones: Vec<usize>,
     pub(super) parts: Vec<Part>,
-    /// The parts of each topic.
+    /// For each topic, the range of its partitions in `parts`.
     pub(super) topics: Vec<Range<usize>>,
     /// The bytes that each broker holds.
     pub(super) bytes: Vec<u64>,
@@ -63,7 +66,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Counts `parts`, which are sorted by topic. Topics are numbered from 0 without gaps.
+    /// Creates a layout, and computes its per-broker counts from the partitions in `parts`. The
+    /// partitions must be sorted by topic, and topics must be numbered from 0 without gaps.
     pub(super) fn new(zones: Vec<usize>, parts: Vec<Part>) -> Self {
         let mut topics: Vec<Range<usize>> = Vec::new();
         for of_topic in parts.chunk_by(|one, next| one.topic == next.topic) {
@@ -107,17 +111,19 @@ impl Layout {
         self.totals[role as usize][broker]
     }
 
-    /// Returns the number of partitions in the part's topic for which `broker` has the role.
+    /// Returns how many replicas or leaderships (as selected by `role`) `broker` has in the topic
+    /// that the partition `part` belongs to.
     pub(super) fn share(&self, role: Role, part: usize, broker: usize) -> usize {
         self.shares[role as usize][self.parts[part].topic * self.brokers() + broker]
     }
 
-    /// Returns by how much a shift would make the part's topic less even; 0 if it would not.
+    /// Returns how much a shift of the partition `part` between two brokers would unbalance the
+    /// partition's topic. Returns 0 if the topic's balance would not get worse.
     pub(super) fn harm(&self, role: Role, part: usize, (from, to): (usize, usize)) -> usize {
         (self.share(role, part, to) + 1).saturating_sub(self.share(role, part, from))
     }
 
-    /// Returns how many replicas of the part are in the broker's zone.
+    /// Returns how many replicas of the partition `part` are in the same zone as `broker`.
     pub(super) fn in_zone(&self, part: usize, broker: usize) -> usize {
         self.parts[part]
             .now
@@ -127,8 +133,9 @@ impl Layout {
             .count()
     }
 
-    /// Returns whether the role can shift from one broker to another. A replica never moves if that
-    /// would reduce the spread over zones.
+    /// Returns whether a partition's replica or leadership (as selected by `role`) may move from
+    /// one broker to another. A replica never moves if that would spread the partition less evenly
+    /// over zones.
     pub(super) fn allows(&self, role: Role, part: usize, (from, to): (usize, usize)) -> bool {
         let Part { fixed, now, .. } = &self.parts[part];
         if *fixed || from == to || !now.with(role).contains(&from) {
@@ -144,8 +151,8 @@ impl Layout {
         }
     }
 
-    /// Shifts the role from one broker to another. If a leader's replica moves, the leadership
-    /// moves with it.
+    /// Moves a partition's replica or leadership (as selected by `role`) from one broker to
+    /// another. If the leader's replica moves, the leadership moves with it.
     pub(super) fn shift(&mut self, role: Role, part: usize, (from, to): (usize, usize)) {
         let row = self.parts[part].topic * self.brokers();
         self.totals[role as usize][from] -= 1;

@@ -70,8 +70,9 @@ fn pin_new(change: &mut Change, count: usize) {
     }
 }
 
-/// Updates `change` so that it also sets the placement of its topic's partitions. A partition keeps
-/// its placement if `placement` returns `None` for it.
+/// Extends `change` so that it also sets the `placement` field, such as pinned or free, of each
+/// partition of the affected topic. A partition is left as it is if the `placement` closure returns
+/// `None` for it.
 fn replace(
     image: &Image,
     change: &mut Change,

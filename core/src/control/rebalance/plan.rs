@@ -1,6 +1,11 @@
-//! The balancing policy, which decides where each partition should be. Its goals, in order of
-//! importance, are to spread each partition across zones, and to even out the replicas per broker,
-//! the leaders per broker, the spread of each topic, and the bytes per broker.
+//! The balancing policy, which decides which brokers should hold and lead each partition. Its goals
+//! are, in order of importance:
+//!
+//! 1. Spread each partition's replicas across zones.
+//! 2. Balance the number of replicas per broker.
+//! 3. Balance the number of leaderships per broker.
+//! 4. Spread each topic evenly over the brokers.
+//! 5. Balance the number of bytes per broker.
 
 use super::even::even;
 use super::layout::{Holders, Layout, Part, Role};
@@ -12,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The maximum number of passes over all goals. The second pass usually finds no improvement.
+/// The maximum number of optimization passes when computing a plan. Each pass tries to improve
+/// every balancing goal. The second pass usually finds no improvement.
 const PASSES_MAX: usize = 10;
 
 /// The size of one replica of each partition, in bytes. A missing partition counts as empty.
@@ -53,8 +59,9 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         trades::for_bytes(&mut after);
         after = settled(after);
     } else if after.skew().overall >= before.skew().overall {
-        // Discard a later plan unless it improves the `overall` skew. The less important goals do
-        // not justify moving a partition again.
+        // This is not the first plan of the rebalance, and it does not improve the zone spread or
+        // the per-broker counts (`overall`). Discard it, because the less important goals do not
+        // justify moving a partition a second time.
         after = before;
     }
     let moves = image
@@ -81,7 +88,8 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
 }
 
 fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
-    // As for new partitions, zones count only if every broker has one.
+    // Consider zones only if every broker has one. The placement of new partitions follows the same
+    // rule.
     let has_zones = members.iter().all(|(_, zone)| zone.is_some());
     let first_in = |zone| {
         members
@@ -98,7 +106,8 @@ fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
     let part = |topic, partition, entry: &PartitionEntry| {
         let target = target(entry);
         let replicas: Vec<_> = target.iter().copied().filter_map(index).collect();
-        // Partitions on draining brokers are left to the drain.
+        // Do not move a partition that is pinned or that has a replica on a draining broker. The
+        // drain moves such replicas itself.
         let fixed = entry.placement.is_pinned() || replicas.len() < target.len();
         let now = Holders {
             replicas,
@@ -128,8 +137,9 @@ fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
     Layout::new(zones, parts)
 }
 
-/// Improves a layout for as long as that makes it more even. Goals can conflict, so a pass may undo
-/// and redo a shift.
+/// Runs optimization passes on a layout until a pass no longer improves its balance. The balance is
+/// compared instead of checking whether a pass changed anything, because the goals can conflict. A
+/// pass may therefore undo a move and then repeat it.
 fn settled(mut layout: Layout) -> Layout {
     for _ in 0..PASSES_MAX {
         let mut next = layout.clone();
@@ -184,8 +194,8 @@ fn spread_over_zones(layout: &mut Layout, part: usize) {
     }
 }
 
-/// Returns a part's replicas: first the leader, then the remaining replicas in their previous
-/// order, then the new ones.
+/// Returns a partition's planned replicas in order: first the leader, then the other replicas that
+/// it keeps in their previous order, then the new replicas.
 fn ordered(part: &Part) -> Vec<usize> {
     let mut replicas = part.now.replicas.clone();
     let position = |broker: &usize| part.before.replicas.iter().position(|id| id == broker);

@@ -41,8 +41,9 @@ fn creation(number: usize, partitions: u32, factor: u32) -> Command {
     }
 }
 
-/// Returns a cluster that grew from `before` to `after` brokers after its topics were created. Each
-/// topic is a partition count and a replication factor.
+/// Returns a cluster that had `before` brokers when its topics were created, and has since grown to
+/// `after` brokers. Each element of `topics` gives one topic's partition count and replication
+/// factor.
 fn grown(before: u32, after: u32, topics: &[(u32, u32)]) -> Image {
     let mut image = Image {
         feature_level: Feature::Rebalancing.level(),
@@ -81,8 +82,8 @@ fn random_sizes(image: &Image, rng: &mut StdRng) -> Sizes {
         .collect()
 }
 
-/// Simulates the brokers and the controller: added replicas catch up, moves finish, and leadership
-/// returns.
+/// Simulates the progress of a running cluster: added replicas catch up, moves finish, and each
+/// partition's preferred replica becomes its leader.
 fn catch_up(image: &Image) -> Image {
     let each = |image: &Image, change: fn(&mut PartitionEntry)| {
         let ops = image.partitions().filter_map(|(at, _, entry)| {

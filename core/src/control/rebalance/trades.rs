@@ -1,11 +1,12 @@
-//! Exchanges of replicas between two brokers. An exchange keeps the replica counts even, and evens
-//! out the leaderships or the bytes.
+//! Exchanges of replicas between two brokers. An exchange does not change how many replicas either
+//! broker holds. It is used to balance the brokers' leaderships or bytes.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A size difference between two brokers of up to this many bytes is not worth any copying.
+/// If the amounts of data on two brokers differ by at most this many bytes, no replicas are moved
+/// to reduce the difference.
 const BYTES_IGNORED: u64 = 64 << 20;
 /// The size of the smallest replica that is moved to even out bytes.
 const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
@@ -13,9 +14,11 @@ const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
 /// every partition.
 const SEARCHES_MAX: usize = 1_000;
 
-/// Moves leaderships to a broker that has too few, by moving the leaders' replicas to it. This is
-/// needed if the broker already leads every partition that it can, which happens when topics have
-/// different replication factors. Returns whether anything changed.
+/// Gives more leaderships to a broker that has too few, by moving leader replicas from other
+/// brokers to it. Returns whether anything changed.
+///
+/// Moving replicas is necessary if the broker already leads every partition that it can lead with
+/// its current replicas. That can happen when topics have different replication factors.
 pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     let leads = |layout: &Layout, broker| layout.total(Role::Leader, broker);
     let mut brokers: Vec<_> = (0..layout.brokers()).collect();
@@ -58,9 +61,9 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     false
 }
 
-/// Returns the parts whose replica can shift from the broker `pair.0` to the broker `pair.1`. If
-/// `leads` is true, returns only parts that `pair.0` leads. Otherwise, returns only parts that it
-/// does not lead.
+/// Returns the partitions whose replica can move from the broker `pair.0` to the broker `pair.1`.
+/// If `leads` is true, returns only partitions that `pair.0` leads. Otherwise, returns only
+/// partitions that `pair.0` does not lead.
 fn movable(layout: &Layout, pair: (usize, usize), leads: bool) -> Vec<usize> {
     let fits = |part: &usize| {
         (layout.parts[*part].now.leader == Some(pair.0)) == leads
@@ -81,8 +84,8 @@ fn shift_one(layout: &mut Layout, parts: &mut Vec<usize>, pair: (usize, usize)) 
     }
 }
 
-/// Exchanges large replicas for small ones until every broker is within a tenth of the mean size,
-/// or no exchange helps.
+/// Balances the bytes per broker by exchanging large replicas for small ones. Stops when every
+/// broker's total is within 10% of the mean, or when no exchange reduces the imbalance.
 pub(super) fn for_bytes(layout: &mut Layout) {
     let brokers = layout.brokers();
     let mean = layout.bytes.iter().sum::<u64>() / u64::try_from(brokers.max(1)).unwrap_or(u64::MAX);
@@ -119,8 +122,8 @@ fn gap(layout: &Layout, (from, to): (usize, usize), mean: u64) -> Option<u64> {
         .filter(|gap| is_outside && *gap > BYTES_IGNORED.max(mean / 10))
 }
 
-/// Exchanges replicas between a heavy and a light broker, largest first. Returns whether any were
-/// exchanged.
+/// Exchanges large replicas on the broker `from`, which holds more bytes, for smaller replicas on
+/// the broker `to`. The largest replicas are tried first. Returns whether any were exchanged.
 fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool {
     let before = layout.bytes[from];
     let small: BTreeSet<_> = offers(layout, (to, from)).into_iter().collect();
@@ -130,8 +133,9 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
         let Some(gap) = gap(layout, (from, to), mean) else {
             break;
         };
-        // An exchange must gain enough to justify the copying, and must not just reverse the
-        // difference.
+        // Compute the allowed size range of the replica that is received in exchange. It must be
+        // small enough (`most`) that the exchange is worth the copying. It must be large enough
+        // (`least`) that the exchange does not just reverse the imbalance between the two brokers.
         let least = bytes.saturating_sub(gap - gap / 4);
         let most = bytes - bytes / 4;
         if bytes < BYTES_EXCHANGED_MIN
@@ -161,9 +165,12 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
     layout.bytes[from] < before
 }
 
-/// A replica that can shift, as its class, size and part index. The class is the replica's topic,
-/// or `None` if shifting the replica alone does not make its topic less even. Exchanging two
-/// replicas of the same class therefore makes no topic less even.
+/// A replica that is a candidate for an exchange between two brokers: its class, its size in bytes,
+/// and its partition's index.
+///
+/// Only replicas of the same class are exchanged, so that no topic becomes less balanced. The class
+/// is the replica's topic. A replica whose move does not unbalance its topic is also a candidate in
+/// the class `None`.
 type Offer = (Option<usize>, u64, usize);
 
 fn offers(layout: &Layout, pair: (usize, usize)) -> Vec<Offer> {

@@ -62,7 +62,8 @@ impl History {
         );
     }
 
-    /// Fails a delivery. Its requests may still arrive.
+    /// Makes the delivery at `index` fail with a timeout. Its publish requests may still reach the
+    /// destination later.
     fn time_out(&mut self, index: usize) {
         let mut late = self.world.flights[index].clone();
         if !late.unsent.is_empty() {
