@@ -27,22 +27,28 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 const APPENDS: Duration = Duration::from_secs(2);
 /// Longest wait for blocking work after all tasks have stopped.
 pub(crate) const BLOCKING_THREADS: Duration = Duration::from_secs(2);
-/// Longest time from the signal until the process exits. It is several times the total timeout of
-/// the steps of [`Tasks::stop`].
+/// The maximum time from the shutdown signal until the process exits. It is several times the sum
+/// of the timeouts in [`Tasks::stop`].
 const END_MAX: Duration = Duration::from_secs(50);
 
-/// All tasks of a broker. Shutdown order: readiness fails, publishes in flight finish, leadership
-/// is handed over, listeners drain, and the remaining tasks stop.
+/// All tasks of a broker. Shutdown proceeds in this order:
+///
+/// 1. The readiness probe starts to fail.
+/// 2. Publishes in flight finish.
+/// 3. Leadership is handed over.
+/// 4. The listeners finish their requests in flight.
+/// 5. The remaining tasks stop.
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     failures: mpsc::Sender<anyhow::Error>,
     failed: tokio::sync::Mutex<mpsc::Receiver<anyhow::Error>>,
-    /// Stops everything except the listeners.
+    /// Cancelling this token stops all tasks except the listeners.
     fatal: CancellationToken,
-    /// Signals that shutdown has begun, which makes readiness fail.
+    /// Cancelled when shutdown begins. From then on, the readiness probe fails.
     stopping: CancellationToken,
     listeners: CancellationToken,
-    /// Appends that other brokers forwarded for partitions that this broker leads.
+    /// Tracks the appends that other brokers have forwarded to this broker, so that shutdown can
+    /// wait for them.
     appends: TaskTracker,
     store: Store,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -244,9 +250,10 @@ async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
         .unwrap_or_else(panicked)
 }
 
-/// Starts a watchdog that exits the process if shutdown hangs. The supervisor's grace period may
-/// include a long wait before the signal is sent. Without the watchdog, a hung process would keep
-/// running for all of the unused grace period.
+/// Starts a watchdog thread that exits the process if shutdown takes longer than `END_MAX`.
+///
+/// The process supervisor would eventually kill a hung process too, but possibly much later. Its
+/// grace period can be long, because it must also cover any wait before the stop signal is sent.
 pub(crate) fn end_at_last() {
     let ending = std::thread::Builder::new()
         .name("pubsub-end".to_owned())
@@ -350,7 +357,8 @@ mod tests {
         ];
         let reads = paths.map(|path| tokio::spawn(asked(addr, Method::GET, path)));
         let view = async {
-            // Each waiting reader watches the view of the one partition.
+            // Wait until both readers are waiting for records. Each waiting reader subscribes to
+            // the state of the topic's only partition, so count those subscribers.
             let views = || {
                 running
                     .broker

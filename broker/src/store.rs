@@ -2,10 +2,12 @@
 //! writer thread, one rewriter thread and a few readers. `docs/internals/storage.md` explains the
 //! head, the segments and the catalog.
 //!
-//! [`open`] locks and opens the volume. Records go through [`Store`], which any task may hold.
-//! Election state goes through [`MetaStore`], which the control task owns. If a write or
-//! [`MetaStore::persist`] fails, the process exits. A failed sync is never retried, because the
-//! state of the disk is unknown afterwards.
+//! [`open`] locks and opens the volume. Records are read and written through [`Store`], which any
+//! task may hold. Election state is read and written through [`MetaStore`], which the control task
+//! owns.
+//!
+//! If writing records or [`MetaStore::persist`] fails, the process exits. A failed sync is never
+//! retried, because the state of the disk is unknown afterwards.
 
 mod append;
 mod catalog;
@@ -119,8 +121,8 @@ pub struct Opened {
     pub store: Store,
     /// Recent events.
     pub events: EventLog,
-    /// The stored election state, after `boot` was incremented and synced. A new volume has a new
-    /// storage id, and everything else is empty.
+    /// The stored election state. Its boot counter `boot` has already been incremented and synced
+    /// for this startup. On a new volume, the state has a new storage id and is otherwise empty.
     pub hard: Hard,
     /// The replicas found on the volume.
     pub replicas: Vec<StoredReplica>,
@@ -145,7 +147,7 @@ pub struct StoreStats {
     pub records: u64,
     /// Duration of the last transaction including its sync, in microseconds.
     pub last_commit_us: u64,
-    /// Writes waiting for the writer.
+    /// The number of writes that are queued for the writer thread.
     pub waiting: u64,
 }
 
@@ -155,8 +157,8 @@ pub struct StoreStats {
 pub struct Store {
     threads: Threads,
     readers: Readers,
-    /// Limits concurrent background reads, so that one reader always stays available for foreground
-    /// reads.
+    /// Limits concurrent background reads, so that at least one read connection always stays
+    /// available for clients' reads.
     background: Arc<Semaphore>,
     shared: Arc<Shared>,
     space: Arc<Space>,
@@ -210,17 +212,19 @@ impl Store {
             .map_err(|_| StoreError::Closed)
     }
 
-    /// Updates the replicas' rows in the table `part` that do not yet reflect their newest batches,
-    /// so that readers of the file see current values.
+    /// Brings the table `part`, which has one row per replica, up to date with each replica's
+    /// newest batches. Code that reads that table from the database file then sees current values.
     pub(crate) async fn save_parts(&self) {
-        // Errors are ignored: a closed store has already saved the rows.
+        // An error means that the store is closed. It can be ignored, because the store saves these
+        // rows when it closes.
         let (done, saved) = oneshot::channel();
         let _ = self.threads.jobs.send(Job::Save(done)).await;
         let _ = saved.await;
     }
 
-    /// Stores topic names for the human-readable SQL views. The update is queued like a write, but
-    /// not acknowledged. Names that are already stored cause no write.
+    /// Stores topic names, which the human-readable SQL views display. The update is queued like a
+    /// write, and this method returns without waiting for it to be applied. Names that are already
+    /// stored are not written again.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -236,16 +240,17 @@ impl Store {
     /// batch may begin before `from` and the last may end after `end`, so the caller must trim
     /// them.
     ///
-    /// Stops before exceeding `bytes_max`, except that the first batch is always returned. Sees
-    /// every write whose `done` was called. Records below the log start are not found. The result
-    /// ends before a corrupt batch, or is an error if the first batch is corrupt.
+    /// The total size of the batches is at most `bytes_max`, except that the first batch is always
+    /// returned. The result includes every write whose `done` callback has been called. It excludes
+    /// records below the log start. If the read reaches a corrupt batch, it returns the batches
+    /// before it, or an error if there are none.
     ///
     /// # Errors
     /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], [`StoreError::Closed`], or an
-    /// SQLite error. The store keeps running.
+    /// SQLite error. A failed read does not stop the store.
     ///
     /// # Cancel safety
-    /// May be dropped at any time.
+    /// This method is cancel safe.
     pub async fn read(
         &self,
         partition: TopicPartition,
@@ -257,8 +262,9 @@ impl Store {
             .await
     }
 
-    /// Like [`Store::read`], but returns the batches in the requested form. The approximate size
-    /// limit applies to that form.
+    /// Like [`Store::read`], but returns the batches in the `Form` given in `limits`, which is
+    /// either as stored or uncompressed. The approximate size limit applies to the batches after
+    /// conversion.
     pub(crate) async fn read_as(
         &self,
         partition: TopicPartition,
@@ -269,8 +275,8 @@ impl Store {
         self.readers.read(partition, from..end, limits, None).await
     }
 
-    /// Like [`Store::read_as`] for plain batches, but omits markers and aborted records. `wanted`
-    /// must end at or before the view's last stable offset.
+    /// Like [`Store::read_as`] with `Form::Plain`, but omits transaction markers and aborted
+    /// records. The range `wanted` must end at or before the last stable offset of `view`.
     pub(crate) async fn read_visible(
         &self,
         partition: TopicPartition,
@@ -292,13 +298,14 @@ impl Store {
             .await
     }
 
-    /// Returns the known corrupt batches that are not repaired yet. Querying the result reads no
-    /// file.
+    /// Returns the set of batches that are known to be corrupt and have not been repaired yet. The
+    /// set is held in memory, so querying it causes no disk access.
     pub(crate) fn corruption(&self) -> &corruption::Corruption {
         &self.shared.corruption
     }
 
-    /// Counts the corrupt volumes whose files are still in the data directory. Blocks.
+    /// Counts the corrupt volumes that were replaced, but whose files are still in the data
+    /// directory. This call blocks the thread on file system access.
     pub(crate) fn quarantined_volumes(&self) -> usize {
         quarantine::count(&self.shared.segments.paths)
     }
@@ -328,14 +335,16 @@ impl Store {
             .await
     }
 
-    /// Runs a read on the write connection, between two commits. Only that connection tracks the
-    /// digests that verify each replica's rows.
+    /// Runs a read on the writer's database connection, between two commits. The read connections
+    /// cannot be used, because only the writer's connection tracks the digests that are needed to
+    /// verify each replica's rows.
     async fn read_tracked<T: Send + 'static>(
         &self,
         read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // The permit bounds the number of threads that wait for the writer. A failed read leaves
-        // the committer usable.
+        // Acquire a permit to limit how many threads can be blocked waiting for the writer's
+        // connection. The result of `read` is wrapped in `Ok`, so that a failed read is not treated
+        // as a failure of the writer.
         let _turn = self.background_turn().await;
         let turns = Arc::clone(&self.threads.turns);
         self.readers
@@ -343,11 +352,11 @@ impl Store {
             .await
     }
 
-    /// Returns a log's compaction progress, and the base offsets of the batches that are remembered
-    /// for idempotent producers.
+    /// Returns a log's compaction progress. Also returns the base offsets of the batches that the
+    /// log tracks in order to detect retries by idempotent producers.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// See [`Store::read`].
     pub(crate) async fn clean(
         &self,
         partition: TopicPartition,
@@ -470,13 +479,15 @@ impl Store {
         self.space.total_bytes()
     }
 
-    /// Returns whether publishes must be rejected for lack of disk space. Writes that arrive anyway
-    /// are still applied while any space remains, because deletions also need space.
+    /// Returns whether publishes must be rejected because the disk is almost full. The store itself
+    /// still applies writes as long as any space remains, because deleting records also requires
+    /// writing to disk.
     pub fn storage_full(&self) -> bool {
         self.space.is_full()
     }
 
-    /// Returns whether the head is full and cannot be flushed, for example for lack of file
+    /// Returns whether the head (the staging area for recently written batches) is full and cannot
+    /// be flushed to segments. This can happen, for example, if the process has run out of file
     /// descriptors.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.space.is_backlogged.load(Ordering::Relaxed)
@@ -507,12 +518,12 @@ impl Store {
         }
     }
 
-    /// Waits until the writer has exited, and returns the cause, which is [`StoreError::Closed`]
-    /// after [`Store::close`]. Any other error means that the process must stop now, without
-    /// acknowledging any write.
+    /// Waits until the writer thread has exited, and returns the cause. After [`Store::close`], the
+    /// cause is [`StoreError::Closed`]. Any other cause means that the process must stop
+    /// immediately, without acknowledging any more writes.
     ///
     /// # Cancel safety
-    /// May be dropped at any time.
+    /// This method is cancel safe.
     pub async fn failed(&self) -> Arc<StoreError> {
         let mut ended = self.threads.ended.clone();
         match ended.wait_for(Option::is_some).await {

@@ -18,13 +18,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a standby checks whether a partition has become free.
+/// How often a standby (a group member that has no partitions) checks whether a partition has
+/// become free.
 pub(super) const STANDBY_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long the group's coordinator may be unavailable before the reader gets an error.
 pub(super) const COORDINATOR_WAIT: Duration = Duration::from_millis(1_000);
 
-/// Timeout for looking up a committed offset that is only reported to the reader, not needed for
+/// The timeout for looking up a reader's committed offset when the reader has specified its own
+/// start offset. The committed offset is then only reported in the response, and is not needed for
 /// the read.
 const POSITION_WAIT: Duration = Duration::from_millis(250);
 
@@ -126,14 +128,16 @@ impl Poll<'_> {
         let deadline = Instant::now() + self.wanted.timeout;
         let group = matches!(self.wanted.who.reader, Reader::Group(_));
         loop {
-            // Authorize in every iteration. A standby reads nothing, but it must still leave the
-            // group once its grant is revoked.
+            // Check authorization in every iteration. A standby member has no partitions, so it
+            // never reaches the authorization check of a read. It must still leave the group when
+            // its grant is revoked.
             self.reading
                 .cx
                 .may_consume(self.topic.name.as_str(), self.reading.group)?;
             let cursors = match self.cursors(deadline).await {
-                // This broker is stopping. Return an empty response, as for a poll that is waiting
-                // for records, so that the reader continues at another broker.
+                // This broker is stopping, so return an empty response instead of an error. Polls
+                // that are waiting for records get the same response during shutdown. The reader
+                // then continues at another broker.
                 Err(ServiceError(problem))
                     if problem.status == 503 && self.service.is_stopping() =>
                 {

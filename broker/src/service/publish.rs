@@ -24,27 +24,28 @@ use tokio::time::Instant;
 /// publish is rejected.
 const REPLICAS_WAIT: Duration = Duration::from_millis(2_000);
 
-/// How long a publish waits for a leader with a full disk to be replaced. The broker waits because
-/// clients do not retry after a full-disk error.
+/// How long a publish waits for another broker to take over from a leader whose disk is full. The
+/// broker waits on the client's behalf, because clients do not retry after a disk-full error.
 const FULL_LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a forwarded publish waits for an image that names this broker as the leader. The wait
-/// is short because the forwarding broker retries on its own, and soon stops waiting for a leader
-/// that was replaced.
+/// How long a forwarded publish waits for new cluster metadata that makes this broker the leader.
+/// The wait is short for two reasons. The forwarding broker retries by itself, and it waits only
+/// briefly for a response from a leader that has been replaced.
 const FORWARDED_WAIT: Duration = Duration::from_millis(150);
 
 /// Batches of at least this size, in bytes, are compressed before they are sent to the leader. This
-/// takes load off the leader's single task that writes all partitions.
+/// reduces the load on the leader, where a single task writes all partitions.
 const COMPRESSED_HERE_BYTES: usize = 64 << 10;
 
-/// Pause between two attempts if no newer image arrives.
+/// The pause between two attempts to publish. The pause ends early if new cluster metadata arrives.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long to wait for a replaced leader to respond to requests in flight.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
 
-/// Additional wait for a replaced leader that is still alive. After a planned handover, the old
-/// leader always responds eventually, even if it is busy.
+/// How long to wait for the response of a replaced leader that is still alive, in addition to
+/// `REPLACED_GRACE`. The longer wait is worthwhile because, after a planned handover, the old
+/// leader always responds eventually.
 const HANDED_OVER_GRACE: Duration = Duration::from_secs(3);
 
 /// An append that waits for its acknowledgement.
@@ -86,11 +87,11 @@ impl Service {
 }
 
 impl Append<'_> {
-    /// Appends a batch at the partition's leader, whether local or remote.
+    /// Appends a batch at the partition's leader, which may be this broker or another broker.
     ///
-    /// Definite transient failures are retried until the deadline, so that a failover causes a
-    /// delay rather than an error. An attempt that may have succeeded is retried only if the leader
-    /// can recognize the duplicate.
+    /// Transient failures that are known to have stored nothing are retried until the deadline. A
+    /// failover therefore causes a delay rather than an error. If an attempt may have stored the
+    /// batch, it is retried only if the leader can recognize the retry as a duplicate.
     pub(crate) async fn run(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
         self.cx.may_publish(self.topic.name.as_str())?;
         let at = self.topic.partition(partition)?;
@@ -109,7 +110,8 @@ impl Append<'_> {
                 Some(leader) if leader == self.service.id => {
                     self.append_locally(at, batch.clone()).await
                 }
-                // A publish is forwarded one hop at most. The forwarding broker retries instead.
+                // A publish is forwarded at most once. This publish was already forwarded, so
+                // return an error, and let the forwarding broker retry.
                 Some(leader) if self.cx.is_forwarded() => {
                     let error = not_leader(Some(leader), partition);
                     Err(error.leader(Some(leader), self.service.api_base(leader)))
@@ -120,8 +122,9 @@ impl Append<'_> {
                 return outcome;
             };
 
-            // If an earlier attempt may have stored the records, a later rejection does not make
-            // the failure definite. That can change the error's code, so keep this attempt's own.
+            // If an earlier attempt may have stored the records, the error of this attempt must
+            // also be marked as ambiguous. Marking it can change its code, so save the original
+            // code for the retry decision below.
             let code = error.code();
             if is_ambiguous(&error) {
                 may_be_stored = true;
@@ -139,7 +142,8 @@ impl Append<'_> {
                 return Err(error);
             }
 
-            // A newer image may name another leader, so it ends the pause early.
+            // End the pause early if new cluster metadata arrives, because it may name a new
+            // leader.
             let pause_end = Instant::now() + RETRY_PAUSE;
             Box::pin(
                 self.service
@@ -241,10 +245,11 @@ impl Append<'_> {
         }
     }
 
-    /// Returns once the image names another leader and the old leader's grace period has passed.
+    /// Waits until the cluster metadata names a leader other than `leader`. Then waits for a grace
+    /// period, in which the old leader can still respond.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     async fn await_replacement(&self, at: TopicPartition, leader: BrokerId) {
         let service = self.service;
 
@@ -257,7 +262,8 @@ impl Append<'_> {
             .await
             .is_none()
         {
-            // The leader was not replaced, so the request ends by its own timeout.
+            // The leader was not replaced before the deadline. Never complete, so that the
+            // forwarded request fails with its own timeout error.
             std::future::pending::<()>().await;
         }
 
@@ -278,8 +284,8 @@ fn is_ambiguous(error: &ServiceError) -> bool {
     error.0.ambiguous == Some(true)
 }
 
-/// Returns whether the leader would detect the batch as a duplicate if it were resent when the time
-/// `after` has passed since the first attempt.
+/// Returns whether the leader would detect a retry of the batch as a duplicate. `after` is the time
+/// between the first attempt and the retry.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
     let claim = batch.receipts().first();
     let window = claim.map(|claim| Duration::from_millis(claim.left_ms.into()));
@@ -322,8 +328,8 @@ pub(crate) fn together(failed: Vec<ServiceError>, any_stored: bool) -> Option<Se
     Some(partly(first, why))
 }
 
-/// Marks an error as ambiguous because another part of the request was, or may have been,
-/// published. Neither its message nor its status may then claim that nothing was written.
+/// Marks an error as ambiguous, because another part of the request was or may have been published.
+/// The error's message and status are adjusted so that they do not claim that nothing was written.
 pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     let was_ambiguous = is_ambiguous(&error);
     let rest = if was_ambiguous {
@@ -333,7 +339,8 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     };
     let text = format!("{why}; {rest}: {}", error.0.detail);
 
-    // A definite 503 means that the request had no effect, so it must become another status.
+    // Status 503 promises the client that the request had no effect. That is no longer true, so
+    // replace the error with `OutcomeUnknown`.
     if error.0.status == 503 && !was_ambiguous {
         let unknown = ServiceError::new(ProblemCode::OutcomeUnknown, text);
         return match error.0.partition {
@@ -347,8 +354,9 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     ambiguous
 }
 
-/// Returns whether a failure may be transient and a retry is safe. A retry is safe if the failure
-/// was definite or the leader detects duplicates.
+/// Returns whether a failure may be transient and can safely be retried. A retry is safe if the
+/// failed attempt is known to have stored nothing, or if the leader can detect duplicates
+/// (`is_idempotent`).
 fn worth_retrying(error: &ServiceError, is_idempotent: bool) -> bool {
     let is_transient = matches!(
         error.code(),
@@ -378,11 +386,13 @@ pub(crate) struct AppendOptions {
 /// Appends that make a single attempt, for clients that retry on their own. These clients get the
 /// leader's error unchanged.
 impl Service {
-    /// Appends to a partition that this broker leads. Returns once the records are queued behind
-    /// earlier appends; the returned future waits for the acknowledgement.
+    /// Starts an append, and returns a future that waits for the acknowledgement.
     ///
-    /// With `forward`, appends at the leader, whether local or remote, and sends nothing until the
-    /// returned future is polled.
+    /// If `options.forward` is not set, this broker must be the leader. The records are queued
+    /// behind earlier appends before this method returns.
+    ///
+    /// If `options.forward` is set, the leader may be any broker. Nothing is sent to the leader
+    /// until the returned future is polled.
     ///
     /// # Errors
     /// 401 or 403; 503 if this broker is cut off; 507 if the storage quota is exceeded.
@@ -431,7 +441,8 @@ impl Service {
                 batch,
             };
 
-            // Wait longer than the leader does, so that its more precise error arrives in time.
+            // Use a longer timeout than the leader does. The leader's error is more precise than a
+            // local timeout, and the extra second lets that error arrive in time.
             let link_timeout = timeout + Duration::from_secs(1);
             match service
                 .broker

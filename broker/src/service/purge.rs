@@ -20,21 +20,25 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const ACTION: &str = "topic.purge";
-/// Partitions of one topic that are purged concurrently.
+/// The maximum number of partitions of one topic that are purged concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
-/// How long to wait for a leader's response beyond the deadline. Also the timeout for a broker to
-/// drop its cached pages.
+/// The extra time, after the request's deadline, to wait for a leader's response. This value is
+/// also the timeout for asking another broker to drop its cached pages.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// In each of the given partitions, deletes the records below the given offset, or below the
-    /// high watermark if none is given. Returns each partition's new log start once it is durable
-    /// on every live replica and on every replica that could become leader.
+    /// Deletes the oldest records of the given partitions. In each partition, deletes the records
+    /// below the given offset, or below the high watermark if the offset is `None`.
+    ///
+    /// Returns each partition's new log start. Before this method returns, the new log start is
+    /// durable on every live replica and on every replica that could become leader.
     ///
     /// # Errors
-    /// 401, 403 or 404; `CONFLICT` for a topic that is only compacted; `UNSUPPORTED` during an
-    /// upgrade. Per partition also `OFFSET_OUT_OF_RANGE`, 503 if nothing was deleted, and 504 if
-    /// records may have been deleted. Retrying with the same offset is safe.
+    /// The whole request fails with 401, 403 or 404, with `CONFLICT` if the topic is compacted and
+    /// has no retention, or with `UNSUPPORTED` during an upgrade.
+    ///
+    /// A single partition fails with `OFFSET_OUT_OF_RANGE`, with 503 if nothing was deleted, or
+    /// with 504 if records may have been deleted. Retrying with the same offset is safe.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the deletion.
@@ -54,12 +58,14 @@ impl Service {
         self.purge_partitions(cx, topic, partitions, deadline).await
     }
 
-    /// Deletes all records of a topic or a partition, or those before an offset or a time. Unlike
-    /// [`Service::purge`], which follows Kafka, it accepts compacted topics.
+    /// Deletes records of a topic or of one partition: either all records, or the records before an
+    /// offset or a time. This method also accepts compacted topics, which [`Service::purge`]
+    /// rejects for compatibility with Kafka.
     ///
     /// # Errors
-    /// As [`Service::purge`], but 503 during an upgrade; `TOPIC_OWNED`. If only some partitions
-    /// were purged, the error is ambiguous.
+    /// Returns the same errors as [`Service::purge`], except that an upgrade in progress results
+    /// in 503. Returns `TOPIC_OWNED` if the topic has an owner other than `owner_uid`. If only some
+    /// partitions were purged, the error is marked as ambiguous.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the deletion.
@@ -103,8 +109,9 @@ impl Service {
         }
         let purged = Purged::new(name, &log_starts);
         if !log_starts.is_empty() {
-            // Errors are ignored: if a coordinator does not respond, its queues notice the deletion
-            // on their next scan.
+            // Notify the group coordinators of the deletion. Errors are ignored, because a
+            // coordinator that misses the notification detects the deletion the next time it scans
+            // the topic for its work queues.
             let _ = self
                 .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
                 .await;
@@ -238,9 +245,9 @@ impl Service {
             acked_end,
             ..
         } = led.ok_or_else(|| no_leader(partition))?;
-        // Confirm that this broker is still the leader, then wait for its high watermark to cover
-        // the acknowledged records. The high watermark can lag behind them on a leader that was
-        // replaced, and briefly on a new leader.
+        // Confirm that this broker is still the leader, and then wait until its high watermark
+        // covers the acknowledged records. The high watermark can be too low on a former leader,
+        // and on a leader that has only just taken over.
         let timeout = deadline.saturating_duration_since(Instant::now());
         if !self
             .broker
@@ -313,7 +320,7 @@ impl Service {
         let others = image
             .live_brokers()
             .filter(|id| !entry.replicas.contains(id));
-        // Errors are ignored: the cache of a broker that does not respond expires soon.
+        // Errors are ignored. If a broker does not respond, its cached pages soon expire anyway.
         join_all(others.map(|id| self.query_peer::<()>(id, &request, PEER_WAIT))).await;
     }
 }

@@ -32,13 +32,15 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 /// How long the group's coordinator may be unavailable before the worker gets an error.
 const COORDINATOR_WAIT: Duration = Duration::from_secs(4);
 
-/// Pause before a take is retried because its records could not be read.
+/// The pause before the broker tries again to take jobs for a worker, after the records of the
+/// previous jobs could not be read.
 const UNREAD_PAUSE: Duration = Duration::from_millis(200);
 
-/// Interval at which a waiting authenticated worker is authorized again, in milliseconds.
+/// The interval, in milliseconds, at which an authenticated worker's grants are checked again while
+/// the worker waits for jobs.
 const REAUTHORIZE_MS: u64 = 2_000;
 
-/// The result of a take.
+/// The result of a worker's request to take jobs.
 pub(crate) struct Delivery {
     pub(crate) topic: TopicName,
     pub(crate) jobs: Vec<Job>,
@@ -89,8 +91,9 @@ pub(crate) async fn take(
     );
     let deadline = Instant::now() + wait;
 
-    // If the read rate quota is exceeded, apply the acknowledgements and return without jobs. If
-    // the acknowledgements waited for the quota, their records would be redelivered.
+    // If the read rate quota is exceeded, apply the acknowledgements immediately and return no
+    // jobs. If the whole request waited for the quota, the acknowledgements could arrive too late,
+    // and the finished jobs would be redelivered.
     if verdicts.count() > 0
         && service
             .throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read)
@@ -194,8 +197,9 @@ fn no_result() -> ServiceError {
     )
 }
 
-/// Marks a 503 as ambiguous. A coordinator that stopped responding may have applied the
-/// acknowledgements, so the only safe action is to send them again.
+/// Marks a 503 error as ambiguous. The coordinator may have applied the acknowledgements before it
+/// stopped responding. The worker cannot know whether it did, and must send the acknowledgements
+/// again.
 fn mark_ambiguous(error: ServiceError) -> ServiceError {
     if error.0.status == 503 {
         error.perhaps_done()
@@ -308,7 +312,8 @@ impl Taking {
         let consumer = self.consumer.as_ref().map(ConsumerId::as_str);
         tracing::debug!(group = %self.group, topic = %self.topic.name, consumer, ?receipts, "records were taken");
 
-        // If the worker has disconnected, other workers should not have to wait for its timeout.
+        // If the worker has disconnected, return its jobs to the queue now. Otherwise other workers
+        // could not take those jobs until their acknowledgement timeout expired.
         if respond.send(Ok(delivery)).is_err() {
             self.release(receipts).await;
         }
@@ -322,7 +327,8 @@ impl Taking {
     ) -> ServiceResult<Delivery> {
         let mut refused = Vec::new();
         loop {
-            // Only the first request carries the verdicts.
+            // Send the worker's acknowledgements (`verdicts`) only with the first request to the
+            // coordinator. Later iterations send an empty set.
             let verdicts = std::mem::take(&mut verdicts);
             let take = Take {
                 records_max: self.records_max,

@@ -1,9 +1,9 @@
-//! Admitting requests within tenants' quotas, for all protocols. The rules are in
+//! Enforces tenants' quotas on the requests of all protocols. The rules are in
 //! [`pubsub_core::quota`].
 //!
-//! Stored bytes count against the topic's tenant. Rates count against the caller's tenant, or the
-//! topic's tenant if the caller has none. While there are no tenants, every call here returns after
-//! a single check of the image.
+//! Stored bytes count against the topic's tenant. Publish and read rates count against the caller's
+//! tenant, or against the topic's tenant if the caller has no tenant. If the cluster has no
+//! tenants, every function in this module returns after a single check of the cluster metadata.
 
 mod usage;
 
@@ -24,8 +24,9 @@ use tokio::time::Instant;
 /// Maximum `Retry-After` of a read, in milliseconds. It is short enough that a group member does
 /// not lose its session while it waits.
 const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
-/// The size limit of a response is the read quota per second divided by this number, so that one
-/// response throttles the next read only briefly.
+/// Limits the size of a read response to the per-second read quota divided by this number. Without
+/// this limit, a single large response could exceed the quota by so much that the next read would
+/// be throttled for a long time.
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
@@ -35,11 +36,13 @@ pub(super) struct Quotas(Mutex<State>);
 #[derive(Default)]
 struct State {
     ledger: Ledger,
-    /// One token per tenant. Each of the tenant's connections holds a clone of it.
+    /// One reference-counted token per tenant. Each connection of the tenant holds a clone, so the
+    /// reference count shows how many connections the tenant has.
     connections: BTreeMap<String, Arc<()>>,
 }
 
-/// The quota state at one instant, with the image that defines its tenants.
+/// A view of the quota state at the time `now`, together with the cluster metadata that defines the
+/// tenants.
 struct Accounts<'a> {
     ledger: &'a mut Ledger,
     connections: &'a mut BTreeMap<String, Arc<()>>,
@@ -75,7 +78,8 @@ impl Payer {
 }
 
 impl Accounts<'_> {
-    /// Returns the longest wait among the tenants that are charged for these topics.
+    /// Checks the rate quota of each tenant that is charged for these topics. Returns the exceeded
+    /// quota that requires the longest wait, or `None` if no quota is exceeded.
     fn longest_wait<'t>(
         &mut self,
         payer: &Payer,
@@ -102,9 +106,9 @@ impl Accounts<'_> {
     }
 
     fn check_storage(&self, cx: &Context, topic: &str) -> Result<(), Exceeded> {
-        // The system principal is exempt. It writes due delayed records, dead letters and
-        // transaction markers, which result from writes that were already admitted and must not get
-        // stuck.
+        // The system principal is exempt from the storage quota. It writes delayed records that are
+        // due, dead letters and transaction markers. All of these follow from writes that were
+        // already admitted, so they must not be blocked.
         let tenant = self
             .image
             .tenant_of(topic)
@@ -147,14 +151,16 @@ impl Service {
             .is_some_and(|image| !image.tenants.is_empty())
     }
 
-    /// Runs `act` on the accounts of the newest image. Returns `None` if there is no image yet.
+    /// Runs `act` on the quota state, configured with the tenants of the newest cluster metadata.
+    /// Returns `None` if this broker has no metadata yet.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts<'_>) -> T) -> Option<T> {
         let mut state = self.quotas.0.lock().unwrap_or_else(PoisonError::into_inner);
         let State {
             ledger,
             connections,
         } = &mut *state;
-        // Read the image and the clock under the lock, so that neither goes backwards.
+        // Read the metadata and the clock while holding the lock, so that the ledger never sees an
+        // older value after a newer one.
         let image = self.broker.image()?;
         let now =
             u64::try_from(self.broker.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -167,7 +173,8 @@ impl Service {
         }))
     }
 
-    /// As [`Service::with_accounts`], for a caller; `None` while there are no tenants.
+    /// Like [`Service::with_accounts`], but also passes `act` the tenant that is charged for the
+    /// caller's requests. Returns `None` if the cluster has no tenants.
     fn with_payer<T>(
         &self,
         cx: &Context,
@@ -177,8 +184,8 @@ impl Service {
         self.with_accounts(|accounts| act(accounts, &payer))
     }
 
-    /// Admits a whole publish and counts its bytes. Call it with 0 bytes to screen a request before
-    /// reading its body.
+    /// Checks a whole publish request against the quotas, and counts its bytes. To check a request
+    /// before its body is read, pass 0 as `bytes`.
     ///
     /// # Errors
     /// 507 if the storage quota is exceeded, 429 if the publish rate is exceeded, 401 or 403. No
@@ -190,7 +197,8 @@ impl Service {
         bytes: usize,
     ) -> ServiceResult<()> {
         if self.has_tenants() {
-            // Authorize first, or any caller could use up a tenant's rate.
+            // Check authorization before charging the bytes. Otherwise an unauthorized caller could
+            // use up a tenant's publish rate quota.
             cx.may_publish(topic)?;
         }
         let admitted = self.with_payer(cx, |accounts, payer| {
@@ -206,7 +214,8 @@ impl Service {
         admitted.unwrap_or(Ok(()))
     }
 
-    /// Admits a write whose caller is throttled rather than rejected when it exceeds its rate.
+    /// Checks a write against the storage quota only. It is for callers such as Kafka producers,
+    /// which are throttled rather than rejected when they exceed their rate quota.
     ///
     /// # Errors
     /// 507 if the storage quota is exceeded.
@@ -238,8 +247,8 @@ impl Service {
         }
     }
 
-    /// Returns the exceeded rate quota, if a caller that has used these topics must wait. Counts
-    /// the request as throttled in that case.
+    /// Checks whether the caller must be throttled after using these topics. If so, returns the
+    /// exceeded rate quota, and counts the request as throttled in the metrics.
     pub(crate) fn throttle<'t>(
         &self,
         cx: &Context,
@@ -253,11 +262,11 @@ impl Service {
         })?
     }
 
-    /// Waits until `until`. Returns early if the quota is raised so that it is no longer exceeded,
-    /// or if this broker stops.
+    /// Waits until the time `until`. Returns early if the quota is raised so that it is no longer
+    /// exceeded, or if this broker stops.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn wait_out(&self, exceeded: &Exceeded, until: Instant) {
         let Quota::Rate(rate) = exceeded.quota else {
             return;
@@ -278,14 +287,14 @@ impl Service {
         }
     }
 
-    /// Admits an authorized read. If the read rate is exceeded, waits first, provided that the wait
-    /// ends by `until`. Returns the approximate size limit of the response, in bytes.
+    /// Checks an authorized read against the read rate quota. If the quota is exceeded, waits until
+    /// the read is allowed. Returns the approximate size limit of the response, in bytes.
     ///
     /// # Errors
-    /// 429 if the wait would last beyond `until`.
+    /// Fails immediately with 429 if the wait would last beyond the deadline `until`.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(super) async fn admit_read(
         &self,
         cx: &Context,

@@ -15,16 +15,17 @@ use tokio::sync::Semaphore;
 
 /// Timeout for a broker to report its replica sizes.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of replicas whose sizes one broker reports, largest first. It keeps the response
-/// within a frame.
+/// The maximum number of replicas whose sizes one broker reports. Only the largest replicas are
+/// included. The limit keeps the response within the maximum size of a message between brokers.
 const SIZES_MAX: usize = 20_000;
 
-/// Limits how many plans are computed concurrently for requests. Each can take seconds, and
-/// continues even if its client disconnects.
+/// Limits how many rebalance plans are computed concurrently for clients. Computing a plan can take
+/// seconds, and continues even if the client disconnects.
 static PLANS: Semaphore = Semaphore::const_new(1);
 
 impl Service {
-    /// Describes the running rebalance, or what a new one would do.
+    /// Describes the rebalance that is running. If none is running, describes what a new rebalance
+    /// would do.
     ///
     /// # Errors
     /// 401 or 403; 503 while this broker has no metadata.

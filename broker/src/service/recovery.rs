@@ -46,8 +46,8 @@ impl Service {
         })
     }
 
-    /// Makes this broker the only voter, and returns the position of the first image with that
-    /// change.
+    /// Makes this broker the only voter. Returns the version of the first cluster metadata that
+    /// contains this change, and a description of this broker.
     ///
     /// # Errors
     /// 401 or 403; 409 if recovery is not needed or this broker is not `broker`.

@@ -46,8 +46,9 @@ pub(crate) async fn redrive(
     let service = service.clone();
     let cx = cx.clone();
 
-    // Run in a separate task, so that a client disconnect neither leaves an intent open nor skips
-    // the audit line.
+    // Run the redrive in a separate task, so that it continues if the client disconnects. Otherwise
+    // a step that the coordinator has logged (an intent) could be left unfinished, and the audit
+    // log entry would be missing.
     let task = tokio::spawn(async move {
         let result = run(&service, &cx, &group, &request).await;
         cx.audit("group.redrive", group.as_str(), result.as_ref().err());
@@ -90,8 +91,9 @@ async fn run(
         dead_letters,
     };
 
-    // Get the acknowledged end offsets first. Otherwise a lagging replica, for example after a
-    // failover, could make the redrive stop before the newest dead letters.
+    // Ask the leaders for their acknowledged end offsets first, so that `bounds` can reject a
+    // replica that is behind. Such a replica, for example after a failover, could make the redrive
+    // stop before the newest dead letters.
     let acknowledged = if after.is_none() {
         source.acknowledged_ends().await?
     } else {
@@ -162,7 +164,8 @@ async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
         .await
 }
 
-/// Reports the selected offsets that the dead-letter topic does not have yet.
+/// Returns a "skipped" entry for each selected offset that is at or past the end of its partition
+/// of the dead-letter topic.
 fn beyond(selection: Option<&Selection>, ends: &[Offset]) -> Vec<SkippedDeadLetter> {
     let mut skipped = Vec::new();
     for (partition, offsets) in selection.into_iter().flatten() {
@@ -187,7 +190,7 @@ pub(super) fn too_many_ranges() -> ServiceError {
 /// The state of one redrive request.
 struct Redrive<'a> {
     source: Source<'a>,
-    /// The offsets that each partition retains.
+    /// The range of offsets that each partition of the dead-letter topic currently retains.
     bounds: Vec<Range<Offset>>,
     /// The offsets that were marked as redriven when the request started. Only the coordinator
     /// knows which offsets other requests have redriven since.
@@ -207,9 +210,10 @@ impl Redrive<'_> {
             .copied()
         {
             let partition = self.position.partition;
-            // Skip ranges that are marked as redriven before checking the budget. The returned
-            // position must not be inside such a range, because only the whole range has a count of
-            // its dead letters.
+            // Advance past offsets that are already marked as redriven, before checking whether
+            // this request must stop. The position that is returned to the client must not lie
+            // inside a marked range. The number of dead letters is stored only for a range as a
+            // whole, so part of a range could not be counted.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
                 self.position.partition = partition + 1;
@@ -227,8 +231,8 @@ impl Redrive<'_> {
             {
                 Ok(next) => self.position.offset = next,
                 Err(error) if self.totals.redriven == 0 && !budget.is_used() => return Err(error),
-                // Return the counts so far to the caller. If the error persists, the next request
-                // reports it.
+                // Some progress was made, so return the counts so far instead of the error. If the
+                // error persists, the caller's next request reports it.
                 Err(_) => {
                     self.totals.next = Some(self.position.to_string());
                     break;
@@ -238,16 +242,19 @@ impl Redrive<'_> {
         Ok(self.totals)
     }
 
-    /// Adds `found` dead letters to the count of those already redriven. Excludes the ones that
-    /// this redrive has already counted as redriven before its position reached them.
+    /// Adds `found` dead letters to `totals.already_redriven`.
+    ///
+    /// This redrive may itself have published some of them early, while it completed an unfinished
+    /// step of another request. Those dead letters are tracked in `counted_ahead`. They are
+    /// excluded here, so that they are not counted twice.
     fn count_passed(&mut self, found: u64) {
         let counted = found.min(self.position.counted_ahead);
         self.position.counted_ahead -= counted;
         self.totals.already_redriven += found - counted;
     }
 
-    /// Returns whether a dead letter is still ahead of this redrive's position and within its
-    /// selection.
+    /// Returns whether this redrive has yet to reach the dead letter at `offset`. Returns `false`
+    /// for a dead letter that the request did not select.
     fn is_ahead(&self, partition: u32, offset: Offset) -> bool {
         let is_selected =
             |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
@@ -260,8 +267,9 @@ impl Redrive<'_> {
             && self.selection.as_ref().is_none_or(is_selected)
     }
 
-    /// Returns the first offset in `offsets` that must be read, or `offsets.end`. Counts the
-    /// already redriven dead letters that it skips.
+    /// Returns the first offset in `offsets` that must be read, or `offsets.end` if there is none.
+    /// Dead letters that were already redriven are skipped, and are added to
+    /// `totals.already_redriven`.
     fn next_offset(&mut self, partition: u32, offsets: Range<Offset>) -> Offset {
         if let Some(selection) = &self.selection {
             let next = selection
@@ -282,7 +290,8 @@ impl Redrive<'_> {
         next
     }
 
-    /// Redrives the dead letters of one page, and returns the offset after it.
+    /// Reads one page of dead letters and redrives them. Returns the offset at which the next page
+    /// starts.
     async fn step(
         &mut self,
         partition: u32,
@@ -326,8 +335,8 @@ impl Redrive<'_> {
             }
         }
 
-        // The ranges will be marked as redriven. They leave out the skipped dead letters, so that a
-        // later redrive can try them again.
+        // Compute the offset ranges to mark as redriven. The ranges exclude the dead letters that
+        // were skipped, so that a later redrive can try those again.
         let ranges =
             match selected {
                 Some(selected) => {
@@ -375,8 +384,9 @@ impl Redrive<'_> {
         Ok(next)
     }
 
-    /// Completes any open intent, then publishes the plan's dead letters and marks them as
-    /// redriven.
+    /// Publishes the dead letters in `plan`, and marks them as redriven. If the coordinator still
+    /// has an open intent (a redrive step that was logged but not finished), that step is completed
+    /// first.
     async fn execute(&mut self, plan: Plan, letters: &[Letter]) -> ServiceResult<()> {
         let Source {
             service, cx, topic, ..
@@ -386,8 +396,9 @@ impl Redrive<'_> {
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
 
-        // Only the request that closes an intent counts that intent's dead letters as redriven. The
-        // counts of concurrent redrives therefore add up to the correct total.
+        // Several requests may work on the same intent (a redrive step that the coordinator has
+        // logged). Only the request that closes the intent counts its dead letters as redriven, so
+        // that the counts of concurrent requests add up to the correct total.
         let deadline = coordinator_deadline();
         loop {
             cx.may_publish(topic.name.as_str())?;
@@ -410,7 +421,8 @@ impl Redrive<'_> {
                 .count();
             self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
 
-            // If the intent belonged to another request, this plan must be sent again.
+            // Stop once this request's own plan has been carried out. If the completed intent
+            // belonged to another request, loop and submit the plan again.
             if intent.id == plan.id {
                 break;
             }

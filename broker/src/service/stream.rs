@@ -1,5 +1,6 @@
-//! The loop of one stream. It renews the membership, commits and reads, one chunk at a time, as
-//! fast as the client consumes them.
+//! The main loop of a record stream to one client. The loop renews the group membership, commits
+//! offsets and reads records. It produces one chunk of events at a time, at the rate at which the
+//! client consumes them.
 
 mod member;
 
@@ -24,10 +25,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between control events, which report the client's offsets to it.
+/// The interval between control events. A control event informs the client of its current offsets.
 const CONTROL_EVERY: Duration = Duration::from_millis(5_000);
-/// Replaces `CONTROL_EVERY` while there are delivered records that count as acknowledged only once
-/// the client accepts another event.
+/// A shorter interval between control events, which is used instead of `CONTROL_EVERY` while sent
+/// records are waiting to be committed automatically. A record counts as processed only after the
+/// client's connection has accepted a later event, so sending that event sooner speeds up the
+/// commit.
 const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
 /// Interval at which the membership is renewed and new partitions are detected.
@@ -58,8 +61,8 @@ pub(crate) enum Event {
     Rebalance(Rebalanced),
     /// It is time to report the client's offsets.
     Control,
-    /// Pages, possibly without records. The caller tracks the records that it sends in
-    /// [`Follower::stream`].
+    /// Pages that were read, which may contain no records. The caller must update
+    /// [`Follower::stream`] with the records that it sends to the client.
     Records(Filled),
 }
 
@@ -84,7 +87,8 @@ impl Follower {
     /// the stream and the partitions assigned to it.
     ///
     /// # Errors
-    /// 401 or 403; 422 for an offset far past the end; 409, 404 or 503: see [`Self::ask`].
+    /// 401 or 403 if the caller is not authorized. 422 if the start offset is far past the end of
+    /// the log. 404, 409 or 503 if joining fails; see [`Self::ask`].
     pub(crate) async fn open(
         service: Service,
         topic: Topic,
@@ -116,9 +120,9 @@ impl Follower {
             .map(|id| id.places_in(topic.id, topic.partitions()))
             .unwrap_or_default();
         resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
-        // If a reader without a group reads all partitions, its last event id lists every partition
-        // that existed at the time. The highest partition in the id therefore gives the partition
-        // count at that time.
+        // Determine how many partitions the topic had when the client received its last event. If
+        // the reader has no group and reads all partitions, the event id lists every partition that
+        // existed then. The count is therefore the highest listed partition plus one.
         let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
         let known = resumed
             .last_key_value()
@@ -212,8 +216,9 @@ impl Follower {
         Ok(Some(Event::Records(filled)))
     }
 
-    /// Fails if this broker is cut off, which ends the stream. The stream would otherwise deliver
-    /// nothing and report no lag.
+    /// Fails if this broker is cut off from the cluster, so that the stream ends. Otherwise the
+    /// stream would stay open without delivering new records, and would wrongly report that the
+    /// client has no lag.
     fn require_contact(&self) -> ServiceResult<()> {
         let placed = self
             .stream
@@ -370,8 +375,9 @@ impl Follower {
     }
 }
 
-/// Returns whether an error is transient, so that the stream can continue. Such errors end when a
-/// partition gets a new leader, a broker comes back, or memory is freed.
+/// Returns whether an error is transient, so that the stream can continue. A transient error stops
+/// occurring once a partition gets a new leader, a broker becomes reachable again, or memory is
+/// freed.
 fn passes(error: &ServiceError) -> bool {
     [
         ProblemCode::Unavailable,

@@ -17,7 +17,9 @@ use pubsub_core::wire::error::ProblemCode;
 use uuid::Uuid;
 
 impl Context {
-    /// Returns a batch whose producer id no other tenant can use.
+    /// Returns the batch with its producer id scoped to the caller's tenant, so that no other
+    /// tenant can use the same id. The batch is unchanged if it has no producer id or the caller
+    /// has no tenant.
     pub(super) fn own_batch(&self, batch: Batch) -> Batch {
         match batch.producer().and_then(|_| self.principal.tenant()) {
             Some(tenant) => scoped_batch(&tenant, batch),
@@ -25,16 +27,16 @@ impl Context {
         }
     }
 
-    /// Tags the id of a delayed publish with the caller's tenant. Other tenants can list the tagged
-    /// id, but cannot use it.
+    /// Tags the id of a delayed publish with the caller's tenant. Other tenants may see the tagged
+    /// id in listings, but the tag prevents them from cancelling the publish.
     pub(crate) fn own_publish(&self, id: Uuid) -> Uuid {
         self.principal
             .tenant()
             .map_or(id, |tenant| tagged_publish(&tenant, id))
     }
 
-    /// Checks that a member of a tenant cancels only its own tenant's publishes, unless it manages
-    /// the topic.
+    /// Checks that the caller may cancel the delayed publish `id`. A member of a tenant may cancel
+    /// only that tenant's publishes, unless the member has the `manage` permission on the topic.
     pub(super) fn may_cancel(&self, topic: &str, id: Uuid) -> ServiceResult<()> {
         if self
             .principal
@@ -50,8 +52,9 @@ impl Context {
         Err(ServiceError::new(ProblemCode::Forbidden, detail))
     }
 
-    /// Sends a join through `ask`. A reader without a group gets the offsets of the caller's
-    /// tenant.
+    /// Sends a join request to the coordinator by calling `ask`. For a reader without a group, the
+    /// consumer id is first scoped to the caller's tenant, so that each tenant has separate
+    /// committed offsets.
     ///
     /// # Errors
     /// 422 for a reserved consumer id, and any error of `ask`.
@@ -70,6 +73,7 @@ impl Context {
         };
         let mut joined = ask(requests::join(scoped)).await?;
 
+        // If offsets are missing under the tenant-scoped consumer id, fall back to the unscoped id.
         // The consumer may have committed offsets before its principal became a member of the
         // tenant.
         if joined.lacks_offsets() {
@@ -79,8 +83,8 @@ impl Context {
         Ok(joined)
     }
 
-    /// Returns the request for a commit. A reader without a group commits to the offsets of the
-    /// caller's tenant.
+    /// Builds the coordinator request for a commit. For a reader without a group, the consumer id
+    /// is scoped to the caller's tenant, so that each tenant has separate committed offsets.
     ///
     /// # Errors
     /// 422 for a reserved consumer id.

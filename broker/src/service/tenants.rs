@@ -58,8 +58,9 @@ impl Service {
         TenantDescription::new(name.to_owned(), tenant, self.tenant_usage(name))
     }
 
-    /// Rejects a change in which a tenant's member chooses the brokers for the tenant's topic. Such
-    /// changes could overload one broker, keep replicas moving, or block a drain.
+    /// Rejects a change that chooses the brokers for a tenant's topic, unless the caller manages
+    /// all topics. With such changes, a tenant could overload one broker, move replicas endlessly,
+    /// or prevent a broker from being drained.
     pub(super) fn may_place(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
         let Change::Topic {
             name,

@@ -1,4 +1,5 @@
-//! Looking up topics by name, on a broker whose image may lag slightly.
+//! Looks up topics by name. The lookups allow for the fact that this broker's cluster metadata may
+//! be slightly out of date.
 
 mod auto_create;
 
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request waits for an image to arrive.
+/// How long a request waits for this broker to receive the cluster metadata that the request needs.
 const IMAGE_WAIT: Duration = Duration::from_millis(1_000);
 /// Upper bound on the time to create a dead-letter topic in a healthy cluster.
 const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
@@ -81,11 +82,13 @@ impl Topic {
         ))
     }
 
-    /// Returns the partition `named`, or the topic's only partition if none is named. `place` is
-    /// the parameter's location in the request, for the error.
+    /// Returns the partition with the number `named`. If `named` is `None`, returns the topic's
+    /// only partition. `place` names the part of the request that contains the parameter, for use
+    /// in the error.
     ///
     /// # Errors
-    /// 404 if there is no such partition; 422 if there are several and none is named.
+    /// 404 if there is no such partition; 422 if `named` is `None` and the topic has several
+    /// partitions.
     pub(crate) fn partition_or_only(
         &self,
         named: Option<u32>,
@@ -152,7 +155,8 @@ impl Service {
         }
     }
 
-    /// Returns the topic that the forwarding broker found, once this broker knows its id.
+    /// Returns the topic of a forwarded request. `id` is the topic id that the forwarding broker
+    /// looked up. Waits briefly if this broker's metadata does not contain that id yet.
     async fn forwarded_topic(&self, id: TopicId, name: &str) -> ServiceResult<Topic> {
         let knows_id =
             |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
@@ -160,8 +164,8 @@ impl Service {
             .image_where(Instant::now() + IMAGE_WAIT, knows_id)
             .await;
 
-        // The id must match the name: grants were checked for the name, and any client can claim
-        // that its request was forwarded.
+        // Check that the id belongs to the topic `name`. Grants were checked only for the name, and
+        // any client can claim that its request was forwarded and supply the id of another topic.
         let topic = image
             .and_then(|image| Topic::of(&image, id))
             .filter(|topic| topic.name.as_str() == name);
@@ -188,8 +192,8 @@ impl Service {
         Ok(topic)
     }
 
-    /// If `name` is the dead-letter topic of an existing topic, waits until it exists. It is
-    /// created shortly after the first record is dead-lettered.
+    /// If `name` is the dead-letter topic of an existing topic, waits until the dead-letter topic
+    /// exists. A dead-letter topic is created shortly after the first record is dead-lettered.
     pub(crate) async fn await_dead_letters(&self, name: &str, until: Instant) {
         let Some(source) = name.strip_suffix(DEAD_LETTERS) else {
             return;
@@ -240,8 +244,8 @@ impl Service {
         })
     }
 
-    /// Waits for the internal topic of delayed records, and returns it with the position of an
-    /// image that contains it.
+    /// Waits until the internal topic of delayed records exists. Returns the topic, and a version
+    /// of the cluster metadata that contains it.
     ///
     /// # Errors
     /// 503 if the cluster has not created the topic in time.
@@ -298,9 +302,11 @@ impl Service {
         self.known_topic(name)
     }
 
-    /// Looks up a topic by id. Ids cannot be guessed, so it is safe to reveal whether one exists.
-    /// An authorization error must not be shown to the client, because it contains the topic's
-    /// name.
+    /// Looks up a topic by id. Topic ids cannot be guessed, so it is safe to reveal whether an id
+    /// exists.
+    ///
+    /// If this method returns an authorization error, the error's message must not be sent to the
+    /// client, because it contains the topic's name.
     pub(crate) fn topic_to_describe_by_id(
         &self,
         cx: &Context,

@@ -24,7 +24,7 @@ use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
 use std::collections::BTreeMap;
 use std::sync::Once;
 
-/// The error message for transactions below `Feature::Transactions`.
+/// The error message for a transaction request while `Feature::Transactions` is not enabled yet.
 pub(crate) const NOT_ENABLED: &str = "transactions are not available yet: all brokers must be running, and ten minutes must \
     have passed since the last broker was upgraded";
 
@@ -33,19 +33,22 @@ pub(crate) const NOT_ENABLED: &str = "transactions are not available yet: all br
 pub(crate) struct Transactor<'a> {
     pub(crate) id: &'a str,
     pub(crate) producer: ProducerEpoch,
-    /// Whether the request uses version 2 of the protocol, in which a write implicitly adds its
-    /// partition to the transaction, and ending a transaction bumps the epoch.
+    /// Whether the request uses version 2 of Kafka's transaction protocol. In that version, a write
+    /// implicitly adds its partition to the transaction, and ending a transaction increments the
+    /// producer epoch.
     pub(crate) is_version_2: bool,
-    /// Whether the request may be forwarded to another broker. Forwarding is risky: a broker that
-    /// resumes after a pause could forward a request that the client has long since retried
-    /// elsewhere, and that request would affect the next transaction. It is therefore enabled only
-    /// for clients that connect through a single address.
+    /// Whether the request may be forwarded to another broker. This is enabled only for clients
+    /// that connect through a single address, because forwarding has a risk.
+    ///
+    /// If a broker pauses, the client retries its request elsewhere and continues. When the broker
+    /// resumes, it could forward the old request, which would then affect the client's next
+    /// transaction.
     pub(crate) forward: bool,
 }
 
-/// The partitions that a producer may write to. If the transaction is not known to be open in a
-/// partition yet, the value is the transaction number, which a batch needs in order to open the
-/// transaction there.
+/// The partitions that a producer may write to in its transaction. The value is `None` if the
+/// transaction is known to be open in the partition. Otherwise it is the transaction's number,
+/// which the first batch must carry to open the transaction in that partition.
 pub(crate) type Verified = BTreeMap<TopicPartition, Option<TransactionNumber>>;
 
 /// The pair of transactional id and producer id that a coordinator last confirmed for a connection.
@@ -58,14 +61,15 @@ impl Service {
         self.reaches(Feature::Transactions)
     }
 
-    /// Like [`Service::has_transactions`], but waits briefly in a new cluster.
+    /// Like [`Service::has_transactions`], but waits briefly for the feature to be enabled. The
+    /// wait is needed because a new cluster does not have the feature enabled yet.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
         let is_enabled = self
             .await_level(Feature::Transactions, coordinator_deadline())
             .await;
         if !is_enabled {
-            // Log the cause, because clients retry without showing it.
+            // Log the cause here, because clients retry silently and do not show it to the user.
             LOGGED.call_once(|| {
                 tracing::warn!(
                     needs_feature_level = Feature::Transactions.level(),
@@ -76,8 +80,8 @@ impl Service {
         is_enabled
     }
 
-    /// Starts a producer, or gives a running one a new epoch. Earlier producers with this id are
-    /// fenced.
+    /// Initializes a transactional producer, or gives a running producer a new epoch. Earlier
+    /// producers with the same transactional id are fenced.
     pub(crate) async fn init_producer(
         &self,
         cx: &Context,
@@ -91,8 +95,9 @@ impl Service {
         self.serve_producer(&id, init, forward).await
     }
 
-    /// Adds all of these partitions to the transaction, or none. Returns for each partition whether
-    /// the caller may publish to it.
+    /// Adds partitions to the transaction. Returns one result per partition, which is an error if
+    /// the partition is unknown or the caller may not publish to it. If any result is an error, no
+    /// partition is added.
     pub(crate) async fn add_partitions(
         &self,
         cx: &Context,
@@ -112,7 +117,8 @@ impl Service {
         Ok(places)
     }
 
-    /// Adds a group, whose offsets the transaction will commit.
+    /// Adds a consumer group to the transaction, so that the transaction can commit offsets for
+    /// that group.
     pub(crate) async fn add_group(
         &self,
         cx: &Context,
@@ -128,14 +134,15 @@ impl Service {
         Ok(())
     }
 
-    /// Verifies with the coordinator that batches for these partitions belong to an open
-    /// transaction. If the transaction is already open in a partition that this broker leads, the
-    /// log is checked instead. A forwarded batch may reach a later leader, so it is always verified
-    /// with the coordinator.
+    /// Verifies that batches for these partitions belong to an open transaction.
     ///
-    /// The log does not store transactional ids. In a cluster with tenants, the log is therefore
-    /// trusted only for a `confirmed` producer, so that a producer cannot use another producer's
-    /// id.
+    /// Normally this asks the coordinator. The request is skipped for a partition that this broker
+    /// leads, if its log shows that the transaction is already open there. This shortcut is not
+    /// used in two cases:
+    /// - The batch may be forwarded, because it could then reach a later leader.
+    /// - The cluster has tenants, and the coordinator has not yet confirmed that the producer id
+    ///   belongs to the transactional id (see `confirmed`). The log does not store transactional
+    ///   ids, so it cannot detect a client that uses another producer's id.
     pub(crate) async fn verify_partitions(
         &self,
         cx: &Context,
@@ -183,8 +190,8 @@ impl Service {
         let group = authorized_group(cx, &member.group)?;
         self.require_coordinator(&group, by.forward)?;
 
-        // With the number, the group rejects the commit if it arrives after the transaction's
-        // marker.
+        // Get the transaction's number and send it with the commit. The group uses the number to
+        // reject a commit that arrives after the transaction has ended.
         let number = self.verify(id, by, Participants::of_group(group)).await?;
         let transaction = InTransaction {
             producer_id: by.producer.id,
@@ -206,8 +213,9 @@ impl Service {
         self.serve_producer(&id, end, by.forward).await
     }
 
-    /// Returns the number of the transaction that a write belongs to. In version 2 of the protocol,
-    /// the write also adds its participants.
+    /// Asks the coordinator to verify that `participants` (partitions or groups) belong to the open
+    /// transaction, and returns the transaction's number. In version 2 of Kafka's transaction
+    /// protocol, the request also adds the participants to the transaction.
     async fn verify(
         &self,
         id: TransactionalId,
@@ -219,7 +227,8 @@ impl Service {
         } else {
             requests::verify_participants(id.clone(), by.producer, participants)
         };
-        // A write goes to its partition or group, so the coordinator is usually another broker.
+        // Always allow forwarding here. The client sent its write to the broker that serves the
+        // partition or group, which is usually not the transaction's coordinator.
         self.transact(&id, request, true).await
     }
 
@@ -259,7 +268,7 @@ impl Service {
         }
         let reply = ask_with(&self.broker, request, forward).await;
 
-        // Log the cause, because most responses have no field for an error message.
+        // Log the cause, because most Kafka responses have no field for an error message.
         if let Err(error @ GroupError::Transaction { cause }) = &reply
             && matches!(
                 cause,

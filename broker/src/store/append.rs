@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of topics that have an open segment of their own, for each kind of append.
+/// The maximum number of topics that have their own open segment in one `Appender`.
 const OWNERS_MAX: usize = 8;
-/// After this time without appends, a topic's segment may be closed so that another topic can have
-/// one.
+/// If a topic has had no appends for this long, its open segment may be closed so that another
+/// topic can get its own segment.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// Consecutive batches of one replica.
@@ -31,12 +31,14 @@ pub(super) struct Run<'a> {
 /// The result of an append, which the catalog must record.
 #[derive(Default)]
 pub(super) struct Appended {
-    /// The extents of each run.
+    /// For each `Run` of batches that was appended, the extents that locate those batches in the
+    /// segments.
     pub(super) extents: Vec<Vec<Extent>>,
     pub(super) usage: Vec<Usage>,
 }
 
-/// The open segments for one kind of append. A closed segment is never appended to again.
+/// Appends batches to a set of open segments. Each kind of append has its own `Appender`. Once a
+/// segment is closed, it is never appended to again.
 #[derive(Default)]
 pub(super) struct Appender {
     /// Keyed by the owning topic; `None` is the shared segment.
@@ -76,9 +78,12 @@ impl Appender {
         Ok(())
     }
 
-    /// Returns whether one more topic can have its own segment. Closes another topic's segment if
-    /// that is necessary. A segment that is both small and in use is never closed, because with
-    /// many busy topics each append would then create a file.
+    /// Returns whether one more topic can have its own segment, and closes another topic's segment
+    /// if that is necessary.
+    ///
+    /// A segment that is small and was recently used is never closed. Otherwise, if there were more
+    /// than `OWNERS_MAX` busy topics, they would keep evicting each other, and every append would
+    /// create a new file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
         let owners = self.open.keys().flatten().count();
         if owners < OWNERS_MAX {
@@ -96,11 +101,13 @@ impl Appender {
         oldest.is_some_and(|owner| self.open.remove(&owner).is_some())
     }
 
-    /// Appends `runs` to segments and syncs them. `prepare` must have been called for their topics.
-    /// `names` is a connection to `pubsub.sqlite`.
+    /// Appends `runs` to segments and syncs the segments. `prepare` must have been called for the
+    /// topics of `runs`. `names` is a connection to `pubsub.sqlite`, from which topic names are
+    /// read.
     ///
     /// # Errors
-    /// An SQLite error. The segment is then closed, so that a retry uses a new one.
+    /// Returns an SQLite error if a segment cannot be written. That segment is then closed, so that
+    /// a retry uses a new segment.
     pub(super) fn append(
         &mut self,
         shared: &Shared,
@@ -122,7 +129,8 @@ impl Appender {
             usage: Vec::new(),
         };
         for (owner, indices) in by_owner {
-            // The segment is put back only after its commit, so any error closes it.
+            // Remove the segment from `self.open`, and reinsert it only after a successful commit.
+            // On any error, the segment is therefore dropped, which closes it.
             let mut segment = self.open.remove(&owner).expect("the topics were prepared");
             let id = segment.usage.segment;
 
@@ -164,7 +172,8 @@ impl Appender {
         self.open.retain(|_, segment| segment.usage.segment != id);
     }
 
-    /// Frees the page caches, for an appender that is used rarely.
+    /// Frees the SQLite page caches of the open segments. This is worthwhile for an appender that
+    /// is rarely used.
     pub(super) fn release_memory(&self) {
         for segment in self.open.values() {
             // A failure only means that the memory is not freed.
@@ -209,7 +218,8 @@ impl OpenSegment {
         })
     }
 
-    /// Adds a replica and its topic name to the segment's table `part`, for the segment's views.
+    /// Adds a replica and its topic name to the segment's table `part`. The segment's
+    /// human-readable SQL views use that table.
     fn register_replica(
         &mut self,
         sql: &Connection,

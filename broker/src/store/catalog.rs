@@ -1,8 +1,8 @@
 //! The catalog in `pubsub.sqlite`, which maps the offsets of each replica to rows of segments.
 //!
-//! A segment is registered before its file is created, and unregistered after the file is deleted.
-//! A crash therefore never leaves an unregistered segment file. If such a file exists, the catalog
-//! must be an outdated copy.
+//! A segment is added to the catalog before its file is created, and removed from the catalog after
+//! its file is deleted. A crash therefore never leaves a segment file that the catalog does not
+//! list. If such a file is found, `pubsub.sqlite` must have been replaced with an outdated copy.
 
 use super::digest::verify_row;
 use super::error::corrupt;
@@ -16,8 +16,8 @@ use std::ops::Range;
 /// Stands for "not encrypted" in the table `segment_seal`.
 pub(super) const PLAINTEXT: i64 = 0;
 
-/// Consecutive batches of one replica in one segment. The row id of a batch is `first_row` plus its
-/// distance from `start`.
+/// A range of consecutive batches of one replica in one segment. The row id of a batch in the
+/// segment is `first_row + (base offset - start)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) part: i64,
@@ -49,8 +49,8 @@ impl Extent {
         })
     }
 
-    /// Checks that no extent is missing before this one, given that the log is complete below
-    /// `offset`.
+    /// Checks that there is no gap in the catalog before this extent. `offset` is the offset up to
+    /// which the log is already known to be complete.
     pub(super) fn verify_follows(&self, offset: Offset) -> rusqlite::Result<()> {
         if self.start > offset {
             return Err(corrupt(format!(
@@ -70,7 +70,8 @@ impl Extent {
     pub(super) fn estimated(&self, to: Range<Offset>) -> Self {
         let share = u128::from(self.bytes) * u128::from(to.end - to.start)
             / u128::from(self.end - self.start);
-        // An extent of zero bytes would make its segment appear empty.
+        // Report at least one byte, because an extent of zero bytes could make its segment appear
+        // empty.
         self.narrowed(to, u64::try_from(share).unwrap_or(self.bytes).max(1))
     }
 
@@ -126,8 +127,9 @@ pub(super) fn walk(
         statement.query_map([part, i64::try_from(end).unwrap_or(i64::MAX)], Extent::read)?
     {
         let extent = extent?;
-        // SQLite trusts the order of its pages, so a misplaced page yields intact rows that do not
-        // match the query.
+        // Verify that the row matches the query. SQLite assumes that its pages are in the right
+        // order. If a page is misplaced on disk, SQLite can return rows that have valid checksums
+        // but belong to another replica or offset range.
         if extent.part != part || extent.end <= end {
             return Err(corrupt("the rows of the table extent are out of order"));
         }

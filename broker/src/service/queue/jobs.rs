@@ -39,19 +39,21 @@ const AHEAD_RECORDS: u32 = 200;
 /// Approximate read-ahead in bytes. See [`AHEAD_RECORDS`].
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// If the records that a worker takes from a partition span at least this many offsets, only that
-/// span is read, without read-ahead.
+/// The threshold for reading ahead. If the records that a worker takes from one partition span
+/// fewer offsets than this, the following records are also read into the cache. Otherwise only the
+/// records in the span are read.
 const AHEAD_SPAN_MAX: u32 = 8;
 
-/// A redelivered record is read again if its page is older than this: it may have been deleted
-/// since.
+/// The maximum age of a cached page from which a record may be redelivered. If the page is older,
+/// the record is read from the log again, because it may have been deleted in the meantime.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of reading the records of reserved jobs.
 pub(super) struct ReadJobs {
     pub(super) jobs: Vec<Job>,
-    /// The remaining jobs. A job is `gone` if its record no longer exists. It goes `back` to the
-    /// queue if its record can't be read now or doesn't fit in the response.
+    /// The jobs that cannot be delivered. A job is listed in `gone` if its record no longer exists.
+    /// It is listed in `back`, and so returned to the queue, if its record cannot be read now or
+    /// does not fit in the response.
     pub(super) undelivered: Verdicts,
     /// The memory that the response may use.
     pub(super) lease: Lease,
@@ -91,7 +93,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
         {
             page_bytes += page.bytes();
             if first.receipt.offset >= page.reach.end {
-                // This replica does not have the record yet.
+                // The replica that served the page does not have this record yet.
                 break;
             }
 
@@ -118,10 +120,12 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
             .extend(unread.iter().map(|job| job.receipt));
     }
 
-    // The jobs keep their whole pages in memory until the response is sent.
+    // Each job references the whole page that contains its record, so the lease must cover the
+    // whole pages until the response is sent.
     lease.resize(page_bytes);
 
-    // The quota counts records at their stored size, without the envelope of the response.
+    // The read quota counts records at their stored size, so subtract the per-job overhead of the
+    // response.
     let stored_bytes = response_bytes - jobs.len() * (ENVELOPE_BYTES - FRAME_BYTES);
     let topic = taking.topic.name.as_str();
     taking
@@ -148,8 +152,9 @@ fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
     partitions
 }
 
-/// Returns a page that covers the record of `job`, from the cache if possible. A page that has to
-/// be read may extend beyond `last`, the highest offset that the worker needs.
+/// Returns a page that contains the offset of `job`, from the cache if possible. `last` is the
+/// highest offset that the worker needs from this partition. A newly read page may extend beyond
+/// `last` because of read-ahead.
 async fn page(
     taking: &Taking,
     job: Reserved,
@@ -187,7 +192,8 @@ async fn page(
         reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?,
     ));
 
-    // Only a page with records beyond these jobs is useful to other workers.
+    // Cache the page only if it has records after this worker's last job, because only those
+    // records are useful to other workers.
     if page.reach.end > last.saturating_add(1) {
         taking.service.pages.keep(place, &page);
     }

@@ -1,4 +1,5 @@
-//! Listing a group's open jobs, and retrying them immediately.
+//! Lists a group's open jobs, which are the jobs that have been delivered but are not finished.
+//! Also retries waiting jobs immediately on request.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -19,8 +20,8 @@ pub(crate) struct Selection {
     pub(crate) limit: usize,
 }
 
-/// Returns one page of open jobs. Their error messages can quote records, so the `monitor`
-/// permission is not enough.
+/// Returns one page of open jobs. The caller needs the `read` permission. The `monitor` permission
+/// is not enough, because a job's error message can quote the contents of its record.
 pub(crate) async fn list(
     service: &Service,
     cx: &Context,
@@ -52,7 +53,7 @@ pub(crate) async fn list(
     ))
 }
 
-/// Ends the backoff of waiting jobs.
+/// Makes jobs that are waiting for a retry available immediately, by ending their backoff delay.
 pub(crate) async fn retry(
     service: &Service,
     cx: &Context,

@@ -30,9 +30,10 @@ pub(crate) async fn configure(
         cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
         if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
-            // A caller may name the default dead-letter topic explicitly, as a restore does,
-            // without a grant for that topic. In that case the caller's principal is not stored, so
-            // the setting confers no additional access.
+            // Choosing a dead-letter topic normally requires a grant for that topic. The exception
+            // is a caller that explicitly names the default dead-letter topic, as a restore from
+            // backup does. If such a caller has no grant, its principal is not stored, so the
+            // setting gives it no additional access.
             let is_default =
                 name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
             match may_redirect(cx, &request.topic, &group, name.as_str()) {
@@ -85,7 +86,7 @@ pub(crate) async fn configure(
         .await
 }
 
-/// Returns whether a request has a setting that needs the feature level of job control.
+/// Returns whether a request changes a setting that requires `Feature::JobControl`.
 fn controls_delivery(request: &WorkSettings) -> bool {
     let new = request.clone().without_new_defaults();
     new.paused.is_some()

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 /// Timeout for another broker to report its usage.
 const REPORT_WAIT: Duration = Duration::from_millis(EXCHANGE_MS);
-/// Timeout for the schedulers to report the size of their delayed records.
+/// How long to wait for the tasks that schedule delayed records to report how many bytes of records
+/// they hold.
 const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 
 impl Service {
@@ -41,10 +42,11 @@ impl Service {
             .unwrap_or_default()
     }
 
-    /// Measures the tenants' usage on this broker, and fetches the reports of the other brokers.
+    /// Measures the tenants' usage on this broker, and fetches the usage reports of the other
+    /// brokers.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn exchange_usage(&self) {
         let Some(image) = self.broker.image() else {
             return;
@@ -61,8 +63,8 @@ impl Service {
             };
             accounts.ledger.measure(accounts.now, held);
         });
-        // Send the request only if tenants exist. They require a feature level at which every
-        // broker supports it.
+        // Query the other brokers only if tenants exist. Older brokers do not support
+        // `Request::TenantUsage`, but tenants can be created only after every broker supports it.
         let others = image
             .brokers
             .keys()
@@ -81,8 +83,9 @@ impl Service {
         self.with_accounts(|accounts| accounts.ledger.sum_reports(accounts.now));
     }
 
-    /// Returns each tenant's stored bytes: its replicas on this broker, plus the delayed records
-    /// that this broker schedules, multiplied by their replica count.
+    /// Returns the stored bytes that this broker accounts for, by tenant. The total has two parts.
+    /// The first is the size of the tenant's replicas on this broker. The second is the size of the
+    /// tenant's delayed records that this broker schedules, multiplied by their number of replicas.
     async fn stored_by_tenant<'a>(&self, image: &'a Image) -> BTreeMap<&'a str, u64> {
         let mut topics = BTreeMap::<TopicId, u64>::new();
         for (at, bytes) in self.broker.inner.store.sizes() {

@@ -1,4 +1,5 @@
-//! The pagination cursor of a listing or a redrive: the value of `next` and `after`.
+//! The pagination cursor for listing or redriving dead letters. A response returns it as `next`,
+//! and the client passes it back as `after`.
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
@@ -16,8 +17,9 @@ pub(super) struct Position {
     pub(super) offset: Offset,
     /// The end offset of each partition when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
-    /// The number of dead letters after this position that the redrive has already counted as
-    /// redriven, because they were in intents that it closed.
+    /// The number of dead letters after this position that this redrive has already published and
+    /// counted. The redrive published them early because it completed an unfinished step of another
+    /// request.
     #[serde(default)]
     pub(super) counted_ahead: u64,
 }
@@ -33,10 +35,11 @@ impl Position {
         }
     }
 
-    /// Parses the parameter `after`. `place` is its location in the request, for the error.
+    /// Parses the request parameter `after`. `place` names the part of the request that contains
+    /// the parameter, for use in the error.
     ///
     /// # Errors
-    /// 422 unless it is a position in this topic.
+    /// 422 if the value is not a valid position in the topic `dead_letters`.
     pub(super) fn parse(
         text: Option<&str>,
         dead_letters: Option<&Topic>,

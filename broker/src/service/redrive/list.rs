@@ -12,8 +12,9 @@ use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;
 use std::collections::BTreeMap;
 
-/// Minimum number of records that one read examines, because a shared topic may hold few dead
-/// letters of this queue.
+/// The minimum number of records that one read examines, even if the client requested fewer.
+/// Several queues can share a dead-letter topic, so only a few of the examined records may belong
+/// to the requested queue.
 const READ_RECORDS_MIN: usize = 200;
 
 /// The parameters of a dead-letter listing.
@@ -77,7 +78,8 @@ pub(crate) async fn list(
         dead_letters,
     };
     let bounds = source.bounds(&[]).await?;
-    // Below `Feature::Redrive` the cluster does not support redrives, so there are no marks to fetch.
+    // Fetch the offsets that are marked as redriven. If `Feature::Redrive` is not enabled yet,
+    // nothing can have been redriven, so skip the request.
     let marks = if service.reaches(Feature::Redrive) {
         source.marks(vec![]).await?
     } else {
@@ -115,8 +117,9 @@ pub(crate) async fn list(
             .await
         {
             Ok(page) => page,
-            // An exceeded read quota ends the page early. If the request failed instead, every
-            // retry would fail at the same point.
+            // If the read quota is exceeded after at least one read, return a partial page. Failing
+            // the request would discard that progress, and every retry would exceed the quota at
+            // the same point.
             Err(error) if budget.is_used() && error.0.status == 429 => {
                 listing.next = Some(position.to_string());
                 break;

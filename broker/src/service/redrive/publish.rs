@@ -1,4 +1,6 @@
-//! Completing a redrive intent, regardless of which request opened it.
+//! Completes a redrive intent, which is a step of a redrive that the coordinator has logged but
+//! that is not finished yet. Any request can complete an intent, not only the request that opened
+//! it.
 
 use super::source::{PARTITIONS_AT_ONCE, Source};
 use crate::service::context::SYSTEM;
@@ -18,9 +20,12 @@ use std::time::Duration;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Source<'_> {
-    /// Appends an intent's batches and closes the intent. `known` holds dead letters of its
-    /// partition that need not be read again. Returns the offsets of the redriven dead letters, or
-    /// an empty list if another request closed the intent first.
+    /// Publishes the dead letters that `intent` lists, and then closes the intent at the
+    /// coordinator. `known` contains dead letters from the intent's partition that the caller has
+    /// already read.
+    ///
+    /// Returns the offsets of the redriven dead letters, or an empty list if another request closed
+    /// the intent first.
     ///
     /// # Errors
     /// After an error the intent may still be open. The next redrive then completes it.
@@ -41,7 +46,8 @@ impl Source<'_> {
             )));
         }
 
-        // The intent may come from another request, whose dead letters this one has not read.
+        // Another request may have created the intent, so it may list dead letters that are not in
+        // `known`. Read those now.
         let mut missing: BTreeSet<Offset> = intent
             .batches
             .iter()
@@ -67,8 +73,9 @@ impl Source<'_> {
             .try_collect::<()>()
             .await?;
 
-        // The intent is closed only after all copies are committed. After a failure before this
-        // point, the next redrive appends the same batches, which their partitions deduplicate.
+        // Close the intent only after all copies of the dead letters are committed. If this request
+        // fails before this point, the next redrive appends the same batches again, and the
+        // partitions discard them as duplicates.
         let finish = requests::finish_redrive(self.ledger(), intent.id);
         let has_closed = self.service.group(finish, coordinator_deadline()).await?;
         if !has_closed {
@@ -89,8 +96,8 @@ impl Source<'_> {
         partition: u32,
         offsets: &BTreeSet<Offset>,
     ) -> ServiceResult<Vec<Letter>> {
-        // Read as the system principal. The page that the caller has just read may have used up its
-        // read quota, which would then reject this read on every attempt.
+        // Read as the system principal, which has no quota. The caller's previous read may have
+        // used up the caller's read quota, and this read would then be rejected on every attempt.
         let system = Source {
             cx: &SYSTEM,
             ..self.clone()
@@ -111,8 +118,11 @@ impl Source<'_> {
         Ok(letters)
     }
 
-    /// Appends as the system principal, because the producer id must not depend on the caller's
-    /// tenant. The caller has already been authorized.
+    /// Appends batches to a partition of the queue's topic. The caller has already been authorized.
+    ///
+    /// The append runs as the system principal. Running it as the caller would make the producer id
+    /// depend on the caller's tenant, but the id must be the same for every request that appends
+    /// these batches.
     async fn append(&self, partition: u32, batches: Vec<Batch>) -> ServiceResult<()> {
         for batch in batches {
             match self
@@ -121,11 +131,13 @@ impl Source<'_> {
                 .await
             {
                 Ok(_) => {}
-                // A later batch was already appended. That happens only after this batch is
-                // committed, so there is nothing left to do.
+                // `ProducerFenced` means that another request has already appended a later batch of
+                // this redrive. A later batch is appended only after this batch is committed, so
+                // this batch needs no further work.
                 Err(error) if error.code() == ProblemCode::ProducerFenced => {}
-                // Another request has appended this batch with fewer records, and that version may
-                // not be committed yet.
+                // Another request has already appended this batch with fewer records, because some
+                // dead letters were deleted in the meantime. That shorter batch may not be
+                // committed yet, so this request cannot report success.
                 Err(error) if error.code() == ProblemCode::OutOfOrder => {
                     return Err(unavailable(
                         "dead letters were deleted during the redrive; try again",
@@ -138,7 +150,7 @@ impl Source<'_> {
     }
 }
 
-/// The copies of an intent's dead letters.
+/// The copies of dead letters that one redrive step publishes to the queue's topic.
 struct Copies {
     /// The batches for each partition of the queue's topic, in the order in which to append them.
     batches: BTreeMap<u32, Vec<Batch>>,
@@ -146,7 +158,8 @@ struct Copies {
     offsets: Vec<Offset>,
 }
 
-/// Builds an intent's batches from the dead letters that still exist.
+/// Builds the batches that `intent` lists. Dead letters that have been deleted, and so are missing
+/// from `letters`, are omitted.
 fn copies(intent: &Intent, letters: BTreeMap<Offset, &Letter>) -> ServiceResult<Copies> {
     let mut batches: BTreeMap<u32, Vec<Batch>> = BTreeMap::new();
     let mut offsets = Vec::new();

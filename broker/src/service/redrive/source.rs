@@ -29,7 +29,8 @@ const REQUEST_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Located {
     pub(super) topic: Topic,
     pub(super) dead_letter_name: String,
-    /// `None` until the first dead letter is written.
+    /// The dead-letter topic. It is `None` until the first dead letter is written, because the
+    /// topic is created on demand.
     pub(super) dead_letters: Option<Topic>,
 }
 
@@ -70,7 +71,7 @@ pub(super) async fn locate(
     })
 }
 
-/// The dead letters of one queue, for one caller.
+/// Reads the dead letters of one queue on behalf of one caller.
 #[derive(Clone)]
 pub(super) struct Source<'a> {
     pub(super) service: &'a Service,
@@ -82,7 +83,7 @@ pub(super) struct Source<'a> {
 
 /// The result of one read of the dead-letter topic.
 pub(super) struct LetterPage {
-    /// In ascending offset order.
+    /// The dead letters that were found, in ascending offset order.
     pub(super) letters: Vec<Letter>,
     /// All records before this offset were examined.
     pub(super) next: Offset,
@@ -117,8 +118,8 @@ impl Budget {
         self.pages > 0
     }
 
-    /// Returns whether the request must respond now. A request always reads at least one page, so
-    /// that its caller makes progress.
+    /// Returns whether the request has reached its limit on time or records, and must respond now.
+    /// Returns `false` until one page has been read, so that every request makes progress.
     pub(super) fn is_spent(&self) -> bool {
         self.is_used() && (self.records >= REDRIVE_REQUEST_RECORDS || Instant::now() >= self.until)
     }
@@ -151,11 +152,11 @@ impl Source<'_> {
         Ok(views.iter().map(|view| view.ends().acked_end).collect())
     }
 
-    /// Returns the offsets that can be read in each partition of the dead-letter topic.
+    /// Returns the range of readable offsets in each partition of the dead-letter topic.
     ///
     /// # Errors
-    /// 503 if a partition is offline, or its replica has not committed everything below its entry
-    /// in `ends` yet.
+    /// 503 if a partition is offline, or if the replica that responds has a high watermark below
+    /// the partition's entry in `ends`.
     pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
         let partitions = 0..self.dead_letters.partitions();
         let cursors = partitions
@@ -182,7 +183,8 @@ impl Source<'_> {
             .collect())
     }
 
-    /// Returns the id of the ledger in which the coordinator tracks these dead letters.
+    /// Returns the id of the coordinator's ledger that records which of this queue's dead letters
+    /// have been redriven.
     pub(super) fn ledger(&self) -> LedgerId {
         LedgerId {
             group: self.group.clone(),
@@ -191,8 +193,8 @@ impl Source<'_> {
         }
     }
 
-    /// Returns the offsets marked as redriven, by partition. The coordinator drops the marks below
-    /// `log_starts`.
+    /// Returns the offsets that are marked as redriven, by partition. The coordinator also discards
+    /// its marks for offsets below `log_starts`, because those records have been deleted.
     pub(super) async fn marks(
         &self,
         log_starts: Vec<Offset>,
@@ -201,8 +203,8 @@ impl Source<'_> {
         self.service.group(request, coordinator_deadline()).await
     }
 
-    /// Examines up to `records_max` records from the start of `offsets`, and returns the queue's
-    /// dead letters whose offsets `wants` accepts.
+    /// Examines up to `records_max` records, beginning at `offsets.start`. Returns the records that
+    /// are dead letters of this queue and for whose offset `wants` returns `true`.
     ///
     /// # Errors
     /// Any error of a read, and 503 if the replica does not have the first offset yet.
@@ -230,7 +232,8 @@ impl Source<'_> {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }
 
-        // No batch means that every record up to the end was deleted.
+        // If the page has no batches, all records from the requested offset to the end of the log
+        // have been deleted.
         let end = if page.batches.is_empty() {
             page.readable_end.max(page.log_start)
         } else {
@@ -265,8 +268,8 @@ impl Source<'_> {
         Ok(found)
     }
 
-    /// Reads the stored batches of a page's dead letters, to add the details that only Kafka
-    /// clients see.
+    /// Adds to each dead letter in `page` the record details that only Kafka clients see. This
+    /// requires reading the batches again, in their stored format.
     pub(super) async fn add_kafka_forms(
         &self,
         partition: u32,
@@ -308,8 +311,9 @@ impl Source<'_> {
                 }
             }
 
-            // The record was not found, perhaps because it has just been deleted. In that case a
-            // retry succeeds, because its page no longer includes the record.
+            // The dead letter was not found in the stored batches, perhaps because it has just been
+            // deleted. Return a retryable error. If the record was deleted, the retry reads a page
+            // without it and succeeds.
             if done == before {
                 return Err(unread(partition));
             }

@@ -67,8 +67,8 @@ impl Follower {
         ))
     }
 
-    /// Commits the offsets that are due, and returns those that were stored. An offset whose commit
-    /// fails stays due.
+    /// Commits the offsets that are waiting to be committed, and returns the offsets that were
+    /// stored. If a commit fails, the next call tries that offset again.
     ///
     /// # Errors
     /// 409 if the membership ended.
@@ -86,9 +86,9 @@ impl Follower {
                 partition,
                 offset,
                 member_epoch,
-                // With manual commits, the stream commits only its start offset. Mark that commit
-                // as a retry, so that it cannot undo a later offset that the client has committed
-                // itself.
+                // If the client commits manually, the stream itself commits only the start offset.
+                // Mark that commit as a retry, because the coordinator never lets a retry overwrite
+                // a later offset that the client has committed.
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
                 annotation: None,

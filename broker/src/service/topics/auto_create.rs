@@ -8,23 +8,26 @@ use pubsub_core::wire::admin::TopicCreation;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of topics that one request creates. Clients retry for the rest.
+/// The maximum number of topics that one request creates. Any remaining topics are created when the
+/// client repeats its request.
 const TOPICS_MAX: usize = 100;
 /// How long the request waits for the topics to be created.
 const WAIT: Duration = Duration::from_secs(3);
 
 impl Service {
-    /// Creates topics with default settings. Each is authorized and audited as any other creation.
+    /// Creates topics with default settings. Each creation is authorized and audited in the same
+    /// way as an explicit request to create a topic.
     pub(crate) async fn auto_create_topics(&self, cx: &Context, mut names: Vec<TopicName>) {
-        // Put the names that the caller may not create last. They are rejected every time, and must
-        // not use up `TOPICS_MAX`.
+        // Sort the topics that the caller may not create to the end. They are rejected on every
+        // request, so they must not displace other topics from the first `TOPICS_MAX`.
         names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
         let request = |name: &TopicName| TopicCreation::named(name.to_string());
         let requests = names.iter().take(TOPICS_MAX).map(request);
         let changes: Vec<_> = requests
             .flat_map(|request| creation(request, None, false, "body"))
             .collect();
-        // The outcomes are in the audit log. If a topic is still missing, the client retries.
+        // Ignore the result, because the outcome of each creation is written to the audit log. If a
+        // topic is still missing, the client retries.
         let _ = self.change_all(cx, &changes, Instant::now() + WAIT).await;
     }
 }

@@ -61,12 +61,12 @@ impl Service {
         }
     }
 
-    /// Aborts the open transaction of a transactional id, in the same way as a transaction timeout.
-    /// Returns the new state, if the id exists.
+    /// Aborts the open transaction of a transactional id, in the same way as a transaction timeout
+    /// does. Returns the new state, or `None` if the id does not exist.
     ///
     /// # Errors
-    /// As [`Service::describe_transaction`]; 409 if the id's last transaction does not end up
-    /// aborted.
+    /// Returns the same errors as [`Service::describe_transaction`]. Returns 409 if there is
+    /// nothing to abort, because no transaction has begun or the last transaction was committed.
     pub(crate) async fn abort_transaction(
         &self,
         cx: &Context,
@@ -89,7 +89,8 @@ impl Service {
         let service = self.clone();
         let cx = cx.clone();
         let id = id.to_owned();
-        // The audit line is written even if the client disconnects.
+        // Run in a separate task, so that the audit log entry is written even if the client
+        // disconnects.
         let task = tokio::spawn(async move {
             let aborted = service.send_abort(&cx, &id, producer).await;
             if !matches!(aborted, Ok(None)) {
@@ -129,7 +130,8 @@ impl Service {
         let description = match self.transact(&id, request, true).await {
             Ok(description) => description,
             Err(UNKNOWN_ID) => return Ok(None),
-            // A request that timed out may still reach the coordinator.
+            // Mark the error as ambiguous, because a request that timed out may still reach the
+            // coordinator and abort the transaction.
             Err(error @ GroupError::Unavailable) => return Err(group_error(&error).perhaps_done()),
             Err(error) => return Err(group_error(&error)),
         };
@@ -147,7 +149,8 @@ impl Service {
     /// Parses a transactional id. Returns `None` if it cannot exist, because it is invalid or the
     /// cluster has no transactions yet.
     async fn possible_id(&self, id: &str) -> ServiceResult<Option<TransactionalId>> {
-        // The feature level is known only once there is an image.
+        // Wait for the cluster metadata first, because `has_transactions` reads the feature level
+        // from it.
         self.image().await?;
         let id = TransactionalId::try_from(id).ok();
         Ok(id.filter(|_| self.has_transactions()))

@@ -1,6 +1,8 @@
-//! Finding the transactions that block readers. A transaction is hanging if it is open in a
-//! partition but unknown to every coordinator, for example after an unclean election that lost its
-//! marker. No timeout ends a hanging transaction.
+//! Finds the open transactions that block readers.
+//!
+//! A transaction is called hanging if it is open in a partition but no coordinator knows it. This
+//! can happen if an unclean leader election loses the transaction's commit or abort marker. A
+//! hanging transaction never times out.
 
 use super::admin::ABORT;
 use crate::service::Service;
@@ -20,7 +22,8 @@ use std::time::Duration;
 /// Timeout for a leader to list its open transactions.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A transaction that is open in a partition, with its first offset there.
+/// An open transaction in one partition: the partition, the producer, and the offset of the
+/// transaction's first record in that partition.
 type Open = (TopicPartition, ProducerEpoch, Offset);
 
 impl Service {
@@ -73,7 +76,8 @@ impl Service {
     /// Like [`Service::abort_transaction`], but the result includes topic names.
     ///
     /// # Errors
-    /// Also `CONFLICT` for an unknown id.
+    /// Returns the errors of `abort_transaction`, and `CONFLICT` if the transactional id does not
+    /// exist.
     pub(crate) async fn abort_incomplete(
         &self,
         cx: &Context,
@@ -94,7 +98,8 @@ impl Service {
     /// `first_offset`.
     ///
     /// # Errors
-    /// `CONFLICT` if it begins elsewhere or none is open, and as [`Service::abort_in_partition`].
+    /// `CONFLICT` if no transaction is open, or if the oldest transaction begins at another offset.
+    /// Also returns the errors of [`Service::abort_in_partition`].
     pub(crate) async fn abort_at_offset(
         &self,
         cx: &Context,

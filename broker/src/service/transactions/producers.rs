@@ -1,4 +1,4 @@
-//! The producers of a partition, and aborting a transaction that is open there.
+//! Lists the producers of a partition, and aborts a transaction that is open in a partition.
 
 use super::admin::ABORT;
 use crate::service::Service;
@@ -18,11 +18,11 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Service {
-    /// Returns the Kafka producers known to this broker's replica, or to the leader if `forward` is
-    /// set.
+    /// Returns the Kafka producers of a partition. The list comes from the leader if `forward` is
+    /// set, and otherwise from this broker's replica.
     ///
     /// # Errors
-    /// 401, 403 or 404; `NOT_LEADER` if there is no such replica.
+    /// 401, 403 or 404; `NOT_LEADER` if the required replica is not available.
     pub(crate) async fn active_producers(
         &self,
         cx: &Context,
@@ -58,7 +58,8 @@ impl Service {
     async fn producers_at_leader(&self, at: TopicPartition) -> ServiceResult<Vec<ActiveProducer>> {
         match self.leader(at) {
             Some(leader) if leader == self.id => self.producers_here(at).await,
-            // An older broker does not support this request.
+            // Send the request only if the cluster has enabled transactions. Before that, the
+            // leader may run an older release that does not support `ListProducers`.
             Some(leader) if self.has_transactions() => {
                 self.query_peer(leader, &Request::ListProducers(at), TIMEOUT)
                     .await
@@ -67,13 +68,15 @@ impl Service {
         }
     }
 
-    /// Aborts a producer's transaction that blocks a partition. If a coordinator knows the
-    /// transaction, it is aborted in all its partitions. An abort marker in this partition alone
-    /// would allow the transaction to commit in the others.
+    /// Aborts a producer's transaction that blocks a partition.
+    ///
+    /// If a coordinator knows the transaction, the whole transaction is aborted, in all its
+    /// partitions. Writing an abort marker to only this partition would let the same transaction
+    /// commit in its other partitions.
     ///
     /// # Errors
-    /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if it
-    /// has another epoch.
+    /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if the
+    /// transaction has a different producer epoch.
     pub(crate) async fn abort_in_partition(
         &self,
         cx: &Context,
@@ -92,7 +95,8 @@ impl Service {
             .find(|(_, it)| it.producer.id == producer.id);
         match known.map(|(id, it)| (id, it.state, it.producer == producer)) {
             Some((id, State::Ongoing, true)) if !cx.lists_transaction(id.as_str()) => {
-                // The usual authorization error would reveal the transactional id.
+                // The caller may not see this transactional id. Use a custom message, because the
+                // standard authorization error would reveal the id.
                 let detail = "aborting this transaction needs `manage` on its transactional id";
                 cx.audit_if_forbidden(ABORT, id.as_str(), async {
                     Err(ServiceError::new(ProblemCode::Forbidden, detail))
@@ -107,8 +111,9 @@ impl Service {
                 "the transaction is being committed",
             )),
             Some((_, State::PrepareAbort, _)) => Ok(()),
-            // No coordinator knows the transaction, but it may have just ended. It is hanging only
-            // if it was open both before and after the coordinators were queried.
+            // No coordinator knows the transaction, which could simply mean that it has just ended.
+            // Treat it as hanging (open, but without a coordinator to end it) only if it was open
+            // in the partition both before and after the coordinators were queried.
             _ if open.is_some() && open == self.open_transaction(at, producer).await? => {
                 self.abort_hanging(cx, topic, partition, producer).await
             }
