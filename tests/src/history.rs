@@ -2,8 +2,8 @@
 //! verifies the history against that state.
 //!
 //! Everything here is plain data. Times are milliseconds since the run began, on the clock of the
-//! process that ran the workload. Two operations can be ordered only if one ended before the other
-//! began.
+//! process that ran the workload. The order of two operations is known only if one ended before the
+//! other began.
 
 pub mod check;
 pub mod pauses;
@@ -52,7 +52,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// Returns what was acknowledged.
+    /// Returns the operation's result if the operation was acknowledged.
     pub fn acked(&self) -> Option<&T> {
         match self {
             Self::Acked(value) => Some(value),
@@ -109,7 +109,8 @@ pub struct Publish {
 /// One response with records, for a standalone reader or a group member.
 #[derive(Clone, Debug, Serialize)]
 pub struct Read {
-    /// The reader's name. Within a partition, a reader continues after its previous response.
+    /// The reader's name. Within a partition, each request of a reader starts after the last record
+    /// of that reader's previous response.
     pub reader: String,
     /// The reader's group, if any.
     pub group: Option<String>,
@@ -176,7 +177,7 @@ pub struct Handling {
     pub place: Place,
     pub offset: u64,
     pub value: String,
-    /// The time span of the take request.
+    /// When the worker's request for this record began and ended.
     pub taken: Span,
     /// The worker's report, or `None` if it sent none.
     pub said: Option<Said>,
@@ -185,12 +186,12 @@ pub struct Handling {
 /// A change of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Change {
-    /// Creates it.
+    /// Creates the topic.
     Create,
-    /// Deletes it.
+    /// Deletes the topic.
     Delete,
-    /// Stores a number in the topic's `owner` setting, so that the final state shows whether the
-    /// change was applied.
+    /// Stores a number in the topic's `owner` setting. The number only serves as a marker, from
+    /// which the checker can tell at the end whether this change was applied.
     Mark(u64),
     /// Adds a replica on a broker.
     AddReplica(u32),
@@ -216,34 +217,35 @@ pub struct Fault {
     pub what: String,
     /// When it began.
     pub at: Ms,
-    /// The kind under which the pauses caused by the fault are aggregated, such as
-    /// `kill -9 leader`. `None` if they are not measured.
+    /// The kind of the fault, such as `kill -9 leader`. The report combines the publishing pauses
+    /// of all faults of one kind. `None` if the pauses after this fault are not measured.
     pub kind: Option<String>,
 }
 
 /// Everything seen during one run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct History {
-    /// Each publisher's publishes are in order.
+    /// All publishes. Those of any one publisher are in chronological order.
     pub publishes: Vec<Publish>,
-    /// Each reader's reads are in order.
+    /// All reads. Those of any one reader are in chronological order.
     pub reads: Vec<Read>,
-    /// Each member's commits are in order.
+    /// All offset commits. Those of any one group member are in chronological order.
     pub commits: Vec<Commit>,
     /// The committed offsets that brokers reported.
     pub standings: Vec<Standing>,
     /// The deliveries of records to workers.
     pub handled: Vec<Handling>,
-    /// Each topic's changes are in order.
+    /// All administrative changes. Those of any one topic are in chronological order.
     pub changes: Vec<AdminChange>,
     /// Brokers that were permanently drained.
     pub drained: BTreeSet<u32>,
     /// Controller epochs, each paired with a broker that claimed to be the controller in that
     /// epoch.
     pub claims: BTreeSet<(u64, u32)>,
-    /// In order of time.
+    /// The injected faults, in chronological order.
     pub faults: Vec<Fault>,
-    /// The number of records that the long readers read, including repeated reads.
+    /// The total number of records read by the readers that repeatedly read all records. A record
+    /// counts each time that it is read.
     pub read_again: u64,
     /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,
@@ -252,7 +254,7 @@ pub struct History {
 }
 
 impl History {
-    /// Adds another observer's history to this one.
+    /// Merges the history that another task of the test recorded into this history.
     pub fn merge(&mut self, other: Self) {
         self.publishes.extend(other.publishes);
         self.reads.extend(other.reads);
@@ -277,8 +279,9 @@ impl History {
         acked.map(|publish| publish.values.len()).sum()
     }
 
-    /// Adds values that a test published and checked itself, outside the workload. They are
-    /// recorded as publishes with an unknown outcome.
+    /// Adds values that a test published outside the workload and verified itself. They are
+    /// recorded as publishes with an unknown outcome, so the checker accepts them in the log
+    /// without requiring them.
     pub fn adopt(&mut self, place: &Place, values: &[&str]) {
         for value in values {
             self.publishes.push(Publish {
@@ -303,7 +306,8 @@ pub struct PartitionEnding {
 }
 
 impl PartitionEnding {
-    /// Returns one of the logs; [`check`] has made sure that they are equal.
+    /// Returns the log of one replica. Any replica will do, because [`check`] verifies separately
+    /// that all replicas have the same log.
     pub fn log(&self) -> &[Stored] {
         self.logs
             .values()
@@ -320,7 +324,8 @@ pub struct TopicEnding {
     pub mark: Option<u64>,
     /// The brokers that hold a replica.
     pub replicas: BTreeSet<u32>,
-    /// Its partitions, if they were read.
+    /// The final state of the topic's partitions, by partition number. Empty if the partitions were
+    /// not read.
     pub partitions: BTreeMap<u32, PartitionEnding>,
 }
 

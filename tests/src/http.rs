@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-/// Longest time that a test request may take; long polls are shorter.
+/// The timeout for a test request. It is longer than the wait of any long poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The complete response to one request.
@@ -106,9 +106,9 @@ impl Answer {
     }
 }
 
-/// Returns whether `detail` has one of three valid forms: a non-empty message, a list of validation
-/// errors, or an object that describes an error about a topic. The last two forms exist for
-/// compatibility with Pubsub's predecessor.
+/// Returns whether the `detail` field of a problem body is valid. It must be a non-empty message, a
+/// list of validation errors, or an object that describes an error about a topic. The list and the
+/// object exist for compatibility with the system that Pubsub replaced.
 fn is_detail(detail: &Value) -> bool {
     let text = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
     match detail {
@@ -208,7 +208,8 @@ impl Http {
         Self { client }
     }
 
-    /// Sends a request. The error shows whether the connection was refused.
+    /// Sends a request with the given timeout. It returns the HTTP client's own error type, so that
+    /// the caller can check whether the connection was refused.
     ///
     /// # Errors
     /// When no response arrives.

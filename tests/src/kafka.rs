@@ -125,8 +125,8 @@ impl Connection {
         let flexible = is_flexible(api, version);
         let mut to = Writer::answer(0, flexible, flexible);
         body(&mut to);
-        // Drop the leading length and correlation id. The remaining bytes are the header's tagged
-        // fields and the body.
+        // Drop the first 8 bytes, the length and the correlation id, because `call` writes its own.
+        // The remaining bytes are the header's tagged fields and the body.
         let encoded = to.finish().split_off(8);
         let response = self.call(api, version, |to| {
             encoded

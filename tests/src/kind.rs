@@ -75,7 +75,8 @@ impl Call {
         let mut stdin = child.stdin.take().context("a pipe was asked for")?;
         let text = self.stdin.clone().unwrap_or_default();
         let write = async move {
-            // A program that reads no input closes the pipe, which is not an error.
+            // Ignore write errors. A program that reads no input may close the pipe before the
+            // write is finished.
             let _ = stdin.write_all(text.as_bytes()).await;
         };
         let work = async { tokio::join!(write, child.wait_with_output()).1 };

@@ -7,14 +7,15 @@ use std::process::Command;
 use std::time::Duration;
 
 const LIBRARY: &str = "syncs.so";
-/// Longer than any test.
+/// The delay that simulates a hung disk. It is longer than any test runs.
 const HANG: Duration = Duration::from_secs(86_400);
 
 impl Cluster {
-    /// Delays every sync of a broker, also after a restart.
+    /// Delays every disk sync of a broker by `delay`. The delay stays in effect when the broker
+    /// restarts.
     ///
     /// # Panics
-    /// Without [`super::Settings::sync_delay`].
+    /// If the cluster was started without [`super::Settings::sync_delay`].
     pub fn slow_syncs(&self, id: u32, delay: Duration) {
         assert!(
             self.settings.sync_delay.is_some(),
@@ -33,7 +34,7 @@ impl Cluster {
         self.slow_syncs(id, HANG);
     }
 
-    /// Ends the delay, also for syncs that are waiting.
+    /// Removes a broker's sync delay. Syncs that are currently being delayed continue too.
     pub fn restore_syncs(&self, id: u32) {
         self.slow_syncs(id, Duration::ZERO);
     }

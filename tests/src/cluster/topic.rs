@@ -45,7 +45,7 @@ impl Stored {
     }
 }
 
-/// Returns a topic name that no other test has.
+/// Returns `name` with a random suffix, so that tests do not use the same topic name.
 pub fn unique(name: &str) -> String {
     format!("{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
@@ -331,8 +331,8 @@ impl Topic {
         }
     }
 
-    /// Waits until all of `replicas` are in sync and have committed everything, and returns the
-    /// log, which must be equal on all of them.
+    /// Waits until all of `replicas` are in sync and have committed all records. Then asserts that
+    /// their logs are equal, and returns the log.
     ///
     /// # Panics
     /// When two replicas differ.

@@ -43,7 +43,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes until nothing more fits.
+/// Appends zeros to `file` until the file system has no free space left.
 fn append_to_the_last_byte(mut file: File) -> anyhow::Result<()> {
     file.seek(SeekFrom::End(0))
         .context("go to the end of the filler")?;
@@ -128,8 +128,8 @@ impl Volume {
             .checked_sub(left)
             .context("there is less room already")?;
         let filler = File::create(self.filler()).context("make the filler")?;
-        // Leave a margin, because the file system needs some space for itself, and may provide less
-        // than it reports as free.
+        // Allocate 1 MiB less than computed. The file system needs some space for its own metadata,
+        // so allocating all the space that it reports as free could fail.
         let most = bytes.saturating_sub(1 << 20);
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, most.max(1))
             .context("take the room")?;

@@ -1,9 +1,9 @@
 //! The rules that a history must obey. The check is pure: the same history and final state give the
 //! same violations.
 //!
-//! A publish, commit or change with an unknown outcome may have been applied, may never be applied,
-//! or may be applied later. All three are correct. A rejected operation must not have been applied,
-//! and an acknowledged one must have been.
+//! An acknowledged operation must have been applied, and a rejected operation must not have been
+//! applied. An operation with an unknown outcome may have been applied, may be applied later, or
+//! may never be applied. The check accepts all three cases.
 
 mod changes;
 mod groups;
@@ -25,8 +25,8 @@ pub enum Rule {
     RefusedIsNotStored,
     /// Every stored record was published to the partition that stores it.
     NothingFromNowhere,
-    /// A record is stored only once if it was published only once or was published with a sequence
-    /// number.
+    /// A record is not duplicated in the log, unless its publisher retried the publish without a
+    /// sequence number.
     StoredOnce,
     /// No two acknowledged records have the same offset (R3).
     OffsetGivenOnce,
@@ -206,14 +206,16 @@ fn vanished(history: &History, ending: &Ending, deletions: &Deletions<'_>) -> Ve
     counts.into_iter().map(say).collect()
 }
 
-/// The expected final state of an acknowledged record whose topic may have been deleted.
+/// Whether an acknowledged record must be present in the final state, given the deletions of its
+/// topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// The topic was not deleted after the publish.
+    /// The record must be present, because the topic was not deleted after the publish.
     Kept,
-    /// The topic was deleted after the publish.
+    /// The record must be absent, because the topic was deleted after the publish.
     Gone,
-    /// The record may be either present or absent.
+    /// The record may be present or absent, because it is unknown whether the topic was deleted
+    /// after the publish.
     Open,
 }
 

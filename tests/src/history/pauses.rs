@@ -54,8 +54,8 @@ pub fn acknowledgements(history: &History) -> BTreeMap<usize, Vec<Ms>> {
 }
 
 fn longest(times: &[Ms], from: Ms, until: Ms) -> Ms {
-    // Only time after the fault is attributed to the fault, so a pause that began earlier is
-    // measured from `from`.
+    // Count only the time after the fault, which was injected at `from`. A pause that began before
+    // the fault is measured from `from` on.
     let within = times
         .iter()
         .copied()
@@ -109,9 +109,9 @@ pub struct Cost {
     pub service: Ms,
 }
 
-/// Returns the cost of each fault that has a `kind`, in chronological order. A fault's cost is
-/// measured until the next such fault or, for the last one, until the last acknowledgement of the
-/// run.
+/// Returns the publishing pauses caused by each fault that has a `kind`, in chronological order.
+/// The measurement for a fault ends when the next fault with a `kind` begins. For the last fault,
+/// it ends at the last acknowledgement of the run.
 pub fn costs(history: &History) -> Vec<Cost> {
     let each = acknowledgements(history);
     let mut all: Vec<Ms> = each.values().flatten().copied().collect();
@@ -198,7 +198,8 @@ mod tests {
             .faults
             .extend([fault(50, true), fault(60, false), fault(500, true)]);
         let costs = costs(&history);
-        // Publisher 1 got an acknowledgement at 100 ms, and no other before the second fault.
+        // The first fault, at 50 ms, has a longest pause of 400 ms. Publisher 1 got an
+        // acknowledgement at 100 ms, and then none until the next measured fault at 500 ms.
         assert_eq!(
             costs
                 .iter()

@@ -125,7 +125,7 @@ pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
     while batches.has_remaining() {
         let base_offset = batches.get_i64();
         let length = usize::try_from(batches.get_i32())?;
-        // The leader epoch, magic and checksum come first.
+        // Skip the first 9 bytes: the leader epoch, the magic byte and the checksum.
         let mut batch = batches.split_to(length).split_off(9);
         let attributes = batch.get_i16();
         ensure!(

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const BACKOFF: Duration = Duration::from_millis(50);
-/// The error codes that occur during a failover, and `CONCURRENT_TRANSACTIONS`.
+/// The Kafka error codes on which a request is retried. These are the codes that occur during a
+/// failover, and `CONCURRENT_TRANSACTIONS`.
 const RETRIABLE: [i16; 10] = [5, 6, 7, 14, 15, 16, 19, 20, 51, 78];
 
 /// The destination of a request.
@@ -122,8 +123,9 @@ impl Client {
         let code = from.i16()?;
         let message = from.nullable_string()?;
         ensure!(!RETRIABLE.contains(&code), "{message:?}");
-        // If the lookup failed with a non-retriable error, use the broker that was just queried. It
-        // should return the same error for the actual request.
+        // If the coordinator lookup failed with a non-retriable error, return the address of the
+        // broker that was just queried. The caller then sends its actual request there, and should
+        // get the same error as the response to that request.
         if code == 0 {
             Ok(self.node(&mut from)?.1)
         } else {
@@ -246,9 +248,9 @@ impl Client {
         }
     }
 
-    /// Returns the error code and a group's committed offset, which is −1 if there is none. With
-    /// `stable`, the error code is 88 (`UNSTABLE_OFFSET_COMMIT`) while a transaction has a pending
-    /// offset.
+    /// Returns the error code and a group's committed offset, which is −1 if there is none. If
+    /// `stable` is true and an open transaction has a pending offset for the partition, the error
+    /// code is 88 (`UNSTABLE_OFFSET_COMMIT`).
     pub async fn offset(
         &mut self,
         group: &str,
@@ -278,8 +280,9 @@ impl Client {
     }
 }
 
-/// Drops markers and aborted batches as a consumer does. `aborted` is the fetch response's list of
-/// producer ids and first offsets.
+/// Decodes `batches` as a `read_committed` consumer does, dropping transaction markers and the
+/// batches of aborted transactions. `aborted` is the fetch response's list of aborted transactions,
+/// each as a producer id and a first offset.
 fn committed(
     mut batches: Bytes,
     mut aborted: Vec<(i64, i64)>,

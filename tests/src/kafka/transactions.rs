@@ -24,7 +24,8 @@ pub enum Version {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Commit<'a> {
     pub group: &'a str,
-    /// The member id and generation, if the commit is to be fenced by them.
+    /// The group member's id and generation. If they are given, the coordinator uses them to reject
+    /// a commit from an outdated member.
     pub member: Option<(&'a str, i32)>,
     pub topic: &'a str,
     pub partition: i32,
@@ -319,12 +320,14 @@ impl Transactor {
         Ok(self.adopt(response))
     }
 
-    /// Commits, which must succeed, and waits until all markers are written.
+    /// Commits the transaction and waits until all of its markers are written. Fails if the broker
+    /// rejects the commit.
     pub async fn commit(&mut self) -> anyhow::Result<()> {
         self.complete(true).await
     }
 
-    /// Aborts, which must succeed, and waits until all markers are written.
+    /// Aborts the transaction and waits until all of its markers are written. Fails if the broker
+    /// rejects the abort.
     pub async fn abort(&mut self) -> anyhow::Result<()> {
         self.complete(false).await
     }
@@ -349,7 +352,8 @@ impl Transactor {
             (Api::DescribeTransactions, 0),
             |to| to.list(&[id], |to, id| _ = to.string(id)).tags(),
             |from| {
-                // The list has one element.
+                // The response has a list of transaction states with exactly one element, because
+                // the request names one id.
                 let _throttle_ms = from.i32()?;
                 let _length = from.i8()?;
                 let code = from.i16()?;

@@ -79,7 +79,8 @@ pub async fn python(namespace: &Namespace, program: &str) -> Result<String, Stri
     let mut pod = pod(&unique("python"), "", &["-c", program], &[]);
     let container = &mut pod["spec"]["containers"][0];
     container["image"] = "pubsub-python:test".into();
-    // Use the image's entrypoint, which is its interpreter.
+    // Remove the container's `command`, so that it runs the container image's entrypoint, which is
+    // the Python interpreter.
     container
         .as_object_mut()
         .expect("a container")

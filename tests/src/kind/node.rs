@@ -58,7 +58,8 @@ pub async fn start(node: &str) {
     wait_ready(node, "True").await;
 }
 
-/// Cordons a node. A recreated pod whose volume is on that node stays pending.
+/// Cordons a node, so that no new pods are scheduled on it. If a pod's volume is on that node and
+/// the pod is recreated, the new pod stays pending.
 ///
 /// # Panics
 /// When the API server rejects the request.

@@ -32,7 +32,8 @@ impl Namespace {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}});
         let create = kubectl(["create", "-f", "-"]).with_input(object.to_string());
         create.run().await.expect("the namespace is created");
-        // Pods are rejected until the default service account exists.
+        // Wait until the namespace's default service account exists, because Kubernetes rejects new
+        // pods until then.
         eventually(
             "the namespace has its account",
             Duration::from_secs(30),
@@ -119,8 +120,9 @@ impl Namespace {
             let Err(error) = call.within(left + Duration::from_secs(10)).run().await else {
                 return;
             };
-            // `kubectl wait` starts by listing objects. That list may be stale and lack a newly
-            // created object, which makes the command fail. Retry in that case.
+            // Retry if `kubectl wait` reported "NotFound" although the object exists. The command
+            // starts by listing objects, and that list may be too stale to include a newly created
+            // object.
             let too_early = format!("{error:#}").contains("(NotFound)") && self.has(object).await;
             assert!(
                 too_early && start.elapsed() < deadline,

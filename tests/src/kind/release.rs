@@ -95,8 +95,9 @@ impl Release {
         &self.address
     }
 
-    /// Issues an administrator's ticket and makes all test clients send it. They need the ticket
-    /// because they connect from outside the cluster.
+    /// Creates an administrator's ticket, a credential that is derived from the cluster secret, and
+    /// makes all test clients send it. The clients need this credential because they connect from
+    /// outside the Kubernetes cluster.
     ///
     /// # Panics
     /// When the release has no secret.
@@ -204,7 +205,9 @@ impl Release {
             let drain = ["cluster", "drain", &id.to_string(), "--wait"];
             job::pubsub(&self.namespace, &self.service_url(), &drain).await;
         }
-        // Stop querying the brokers that are being removed. New brokers are not queried yet.
+        // When scaling down, lower the broker count now, so that the tests stop querying the
+        // brokers that are being removed. When scaling up, the count is raised only after the
+        // upgrade.
         self.brokers.fetch_min(brokers, Ordering::Relaxed);
         for id in &leaving {
             let pod = self.pod(*id);
@@ -317,7 +320,7 @@ impl Release {
     /// # Errors
     /// When the API server does not respond.
     pub async fn restarts(&self) -> anyhow::Result<u64> {
-        // The pods of the chart's own test restart by design.
+        // Exclude the pods of the Helm chart's own test, because they are expected to restart.
         let selector = format!("{RELEASE_SELECTOR},app.kubernetes.io/component!=test");
         let pods = self.namespace.list("pods", &selector).await?;
         let statuses = pods
@@ -461,8 +464,9 @@ async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
     doors
 }
 
-/// Cleans up after an earlier run, which may have been killed at any point. Removes the release,
-/// its namespace, and the custom resource definition, which helm keeps.
+/// Cleans up after an earlier test run, which may have been killed at any point. Removes the Helm
+/// release and its namespace. Also removes the custom resource definition, which Helm does not
+/// remove on uninstall.
 ///
 /// # Panics
 /// When something can't be removed.
@@ -476,7 +480,8 @@ pub async fn forget(namespace: &str) {
         .lines()
         .any(|name| name == "pubsub")
     {
-        // Part of the release may already be gone, in which case its hooks would wait forever.
+        // Uninstall with `--no-hooks`. Part of the release may already be gone, and the Helm hooks
+        // would then wait forever.
         let uninstall = [
             "uninstall",
             "pubsub",

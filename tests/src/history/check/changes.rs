@@ -39,8 +39,9 @@ impl State {
         next
     }
 
-    /// Returns whether `found` matches this state. Brokers in `drained` must hold no replica, and
-    /// their replicas may have moved to any other broker.
+    /// Returns whether the topic's actual final state, `found`, matches this expected state.
+    /// Brokers in `drained` must hold no replica, and their replicas may have moved to any other
+    /// broker.
     fn fits(&self, found: Option<&TopicEnding>, drained: &BTreeSet<u32>) -> bool {
         let Some(found) = found else {
             return !self.exists;
@@ -145,9 +146,10 @@ fn possible(changes: &[&AdminChange]) -> BTreeSet<State> {
             Outcome::Refused(_) => {}
             Outcome::Unknown(_) => pending.push(&change.change),
         }
-        // A change with an unknown outcome may take effect now, later or never, so keep the states
-        // both with and without it. This also admits states in which the change was applied more
-        // than once, although a real change is applied at most once.
+        // A change with an unknown outcome may take effect now, later or never. For each such
+        // change, keep the possible states both with and without the change. This is slightly too
+        // permissive: it also allows states in which one change was applied several times, which
+        // cannot really happen.
         for late in &pending {
             let done: Vec<State> = states.iter().map(|state| state.with(late)).collect();
             states.extend(done);

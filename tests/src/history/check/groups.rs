@@ -68,15 +68,17 @@ fn gather(history: &History) -> BTreeMap<Key<'_>, Partition<'_>> {
     partitions
 }
 
-/// Reports the first finding and the number of further findings, because the same violation is
-/// observed many times.
+/// Reports the first entry of `found` as a violation, together with the number of remaining
+/// entries. They are not reported individually, because one underlying error is usually observed
+/// many times.
 fn first_of(found: Vec<String>, rule: Rule, say: &mut impl FnMut(Rule, String)) {
     if let Some((first, more)) = found.split_first() {
         say(rule, format!("{first}, and {} more like it", more.len()));
     }
 }
 
-/// The highest acknowledged commit that had completed before a given time.
+/// A table for looking up the highest offset whose commit had been acknowledged before a given
+/// time.
 struct Highest(Vec<(Ms, i64)>);
 
 impl Highest {
@@ -126,9 +128,10 @@ impl Partition<'_> {
         first_of(shown.collect(), Rule::PositionIsReal, say);
     }
 
-    /// Checks that no observed offset and no accepted commit is below an earlier acknowledged
-    /// commit. A lower offset is allowed if a commit with an unknown outcome may have arrived late
-    /// and lowered it.
+    /// Checks that a group's committed offset never moves backwards. After a commit is
+    /// acknowledged, brokers must neither report a lower offset nor accept a commit of a lower
+    /// offset. The exception is a commit with an unknown outcome, which may have arrived late and
+    /// lowered the offset.
     fn kept(&self, say: &mut impl FnMut(Rule, String)) {
         let highest = Highest::of(&self.commits);
         let set_back = |to: i64, until: Ms| {
@@ -138,8 +141,10 @@ impl Partition<'_> {
                     && commit.span.began <= until
             })
         };
-        // Detects an operation whose `offset` is below a commit that was acknowledged before the
-        // operation began, and returns the offset of that commit.
+        // This closure checks whether an operation with `offset` went backwards. That is the case
+        // if a higher offset was acknowledged before the operation began, and no commit with an
+        // unknown outcome explains the drop. If so, it returns the higher offset and the
+        // operation's time span.
         let fell_behind = |offset: i64, span: Span| {
             let before = highest
                 .before(span.began)
@@ -169,8 +174,9 @@ impl Partition<'_> {
         first_of(allowed.collect(), Rule::PositionIsKept, say);
     }
 
-    /// Checks that a drained group's committed offset is within the log, and that every record up
-    /// to that offset was delivered to a member.
+    /// Checks the final committed offset of a group that has finished consuming. The offset must
+    /// lie within the log, and every record up to it must have been delivered to a member of the
+    /// group.
     fn complete(&self, log_end: u64, position: i64, say: &mut impl FnMut(Rule, String)) {
         let next = u64::try_from(position + 1).unwrap_or_default();
         if next > log_end {

@@ -82,7 +82,8 @@ impl<'a> Partition<'a> {
         }
     }
 
-    /// Checks that the stored records of each publish match its outcome.
+    /// Checks each publish's outcome against the final log. For example, acknowledged records must
+    /// be in the log, and rejected records must not be.
     fn outcomes(&mut self) {
         for publish in self.publishes.clone() {
             match &publish.outcome {

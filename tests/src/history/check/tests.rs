@@ -302,7 +302,8 @@ fn a_right_group_passes() {
         standing(18, 4),
         standing(30, 4),
     ];
-    // An offset may be observed while its commit is in flight, but not before the commit began.
+    // Offset 4 may be reported while its commit is in flight, as in `standings`. Reporting it
+    // before that commit began, as in `early`, is a violation.
     let mut early = standings.clone();
     early.push(standing(10, 4));
     assert_right(&grouped(commits.clone(), standings), &drained(4));
