@@ -1,4 +1,5 @@
-//! Converts what coordinators report into the bodies of the HTTP API.
+//! Converts the state of work queues and transactions, as group coordinators report it, into
+//! response bodies of the HTTP API.
 
 use crate::control::image::Image;
 use crate::group::kafka::{self, Summary};

@@ -1,10 +1,10 @@
 //! The features that a cluster may use only once all its brokers support them.
 //!
 //! Each broker reports the feature levels that it can read and write, and the image holds the level
-//! that the cluster has reached. That level never falls, so raising it ends the chance to roll an
-//! upgrade back.
+//! that the cluster has reached. That level never decreases. Once it has been raised, brokers can
+//! no longer be rolled back to a release that lacks the new level.
 
-/// Something that older brokers would reject, misread or drop.
+/// A feature whose requests or data older brokers would reject, misread or drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// Logs hold compressed batches.
@@ -19,19 +19,21 @@ pub enum Feature {
     Compaction,
     /// Brokers store the state of work queues, and delayed records.
     Queues,
-    /// A group receives the dead letters of all groups.
+    /// A work queue can use the setting `dead_letters=all`, with which a group receives the dead
+    /// letters of all groups.
     AllDeadLetters,
     /// Batches and the progress of consumers can be imported.
     Backups,
-    /// Delayed records can be cancelled. Older brokers publish them without first committing an
-    /// intent.
+    /// Delayed records can be cancelled. This needs brokers to log which records they are about to
+    /// deliver, and older brokers deliver records without doing so.
     DelayCancellation,
-    /// Replicas store the receipts of idempotency keys.
+    /// Replicas store which idempotency keys were used, so that repeated publishes can be
+    /// deduplicated.
     Deduplication,
     /// Grants name OIDC users and groups, and allow `monitor`.
     ExtendedGrants,
-    /// Coordinators store how long groups have been idle. An older one would not reset that time
-    /// when a group is used.
+    /// Coordinators store how long each group has been idle. A coordinator of an older release
+    /// would not reset that time when the group is used.
     GroupExpiry,
     /// The image records that a topic has gained partitions.
     GrownTopics,
@@ -41,13 +43,15 @@ pub enum Feature {
     KafkaGroups,
     /// The newest record of a key can be looked up.
     KeyLookup,
-    /// Logs hold Kafka batches that do not fit into one plain batch.
+    /// Logs hold Kafka batches that are too large to be converted into a single uncompressed batch
+    /// of Pubsub's own format.
     LargeKafkaBatches,
     /// A topic may raise its record limit above the default.
     LargeRecords,
     /// Records can be deleted on request, so a log can start inside a batch.
     Purge,
-    /// The image holds rebalances and manual placement, and brokers can be forgotten.
+    /// The image holds the state of rebalances and of manual placement, and brokers can be removed
+    /// from the image.
     Rebalancing,
     /// Dead letters can be redriven.
     Redrive,

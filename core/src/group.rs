@@ -51,13 +51,13 @@ pub struct JoinTopic {
     pub partitions: u32,
     /// Whether to wait as a standby instead of being rejected when no partition is free.
     pub standby: bool,
-    /// The member's current epoch and partitions. If `None`, the member is admitted again when
-    /// necessary, and holds no partitions between requests.
+    /// The member's current epoch and partitions. `None` is for a member that holds no partitions
+    /// between requests. If such a member's session has ended, the request admits it again.
     #[serde(default)]
     pub held: Option<Held>,
     /// Whether to start a new membership under this consumer name. The previous member with the
-    /// name is fenced, and the new member inherits its partitions. If `held` is set too, the
-    /// request fails when another instance has taken over the name.
+    /// name is fenced, and the new member inherits its partitions. If `held` is also set, the
+    /// request does not replace a different instance that uses the name, and fails instead.
     #[serde(default)]
     pub anew: bool,
     /// A random id that distinguishes consumers that use the same name.
@@ -104,7 +104,8 @@ pub struct CommitOffset {
     pub transaction: Option<InTransaction>,
 }
 
-/// The envelope in which a request travels to its coordinator. Callers use [`requests`].
+/// A request to a group coordinator, in the form in which it is sent. Callers build requests with
+/// the functions in [`requests`] instead of using this type directly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub enum GroupRequest {
@@ -202,8 +203,8 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
-    /// Returns whether the request's outcome must be treated as unknown if its response is lost.
-    /// All other requests are safe to repeat.
+    /// Returns whether the request is unsafe to repeat. If the response to such a request is lost,
+    /// its outcome must be treated as unknown.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Commit(_)
@@ -261,7 +262,8 @@ impl GroupRequest {
     }
 }
 
-/// The envelope in which a coordinator's response travels. Callers use [`requests`].
+/// A group coordinator's response, in the form in which it is sent. Callers decode responses
+/// through [`requests`] instead of using this type directly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum GroupReply {
@@ -278,7 +280,8 @@ pub enum GroupReply {
     Listed(Listed),
     /// The response to `Kafka`.
     Kafka { outcome: Outcome },
-    /// The response to `Redrive`, and to an `Import` that has too many redrive marks.
+    /// The response to `Redrive`. It is also the response to an `Import` that lists too many ranges
+    /// of redriven dead letters.
     Redrive { outcome: redrive::Outcome },
     /// The response to `Transaction`.
     Transaction { outcome: transactions::Outcome },
@@ -312,8 +315,9 @@ pub struct Joined {
     /// The returned partitions whose committed offset was not set by this consumer.
     #[serde(default)]
     pub by_others: Vec<u32>,
-    /// The returned partitions that have a committed offset. That offset can be −1 if a
-    /// consumer started there but processed nothing.
+    /// The returned partitions that have a committed offset. A partition can be listed here with
+    /// the offset −1, if a consumer committed its starting position without having processed a
+    /// record.
     #[serde(default)]
     pub positioned: Vec<u32>,
     /// The membership ends unless it is renewed within this many milliseconds.
@@ -326,8 +330,8 @@ impl Joined {
         self.positioned.len() < self.partitions.len()
     }
 
-    /// Fills in the partitions that have no committed offset with the offsets from `earlier`, which
-    /// lists the same partitions.
+    /// For each partition that has no committed offset in this response, copies the committed
+    /// offset from `earlier`. `earlier` must list the same partitions.
     pub fn inherit_offsets(&mut self, earlier: &Self) {
         let pairs = self.partitions.iter_mut().zip(&earlier.partitions);
         for ((partition, committed), (_, earlier_offset)) in pairs {

@@ -4,12 +4,13 @@ use crate::ids::ConsumerId;
 use std::collections::BTreeMap;
 
 /// Distributes the partitions `0..partitions` among `members`, which are in join order. `holder`
-/// returns a partition's current owner. Owners that are not members are ignored.
+/// returns a partition's current owner. Owners that are not members are ignored. If there are no
+/// members, nothing is assigned.
 ///
-/// The members' shares differ by at most one partition. A member loses only the partitions that
-/// exceed its share, and the larger shares go first to members that would otherwise lose a
-/// partition. As a result, no other even assignment moves fewer partitions. Without members,
-/// nothing is assigned.
+/// The numbers of partitions per member differ by at most one. A member loses only the partitions
+/// that exceed its new number. If the partitions do not divide evenly, the extra ones go first to
+/// members that would otherwise lose a partition. As a result, no other even assignment moves fewer
+/// partitions.
 pub(super) fn assign<'a>(
     partitions: u32,
     members: &[&'a ConsumerId],
@@ -54,7 +55,9 @@ fn shares<'a>(
     let least = total / members.len();
     let mut odd = total % members.len();
     let mut shares: Vec<_> = members.iter().map(|member| (*member, least)).collect();
-    // Round up first for the members that would otherwise lose a partition.
+    // The partitions do not always divide evenly. Give one of the `odd` extra partitions first to
+    // each member that already holds more than `least`, so that it can keep a partition that it
+    // would otherwise lose.
     for rich in [true, false] {
         for (member, share) in &mut shares {
             if odd > 0 && (kept[*member].len() > least) == rich {
@@ -79,7 +82,8 @@ mod tests {
             .collect()
     }
 
-    /// Returns the minimum number of partitions that any even assignment takes from their owners.
+    /// Returns the minimum number of partitions that must change their owner to reach an even
+    /// assignment. `held` is the number of partitions that each member owns now.
     fn fewest_moves(partitions: usize, held: &[usize]) -> usize {
         let least = partitions / held.len();
         let odd = partitions % held.len();

@@ -2,9 +2,10 @@
 //!
 //! Such a member joins all its topics at once, has one generation, and learns of changes only by
 //! rejoining. The coordinator, in contrast, keeps a separate membership for each topic, and assigns
-//! the partitions. This state machine translates between the two models. Its state is not
-//! replicated. If a broker does not know a member, it makes the member rejoin, and the member keeps
-//! its partitions.
+//! the partitions. This state machine translates between the two models.
+//!
+//! The state is not replicated. If a member contacts a broker that does not know it, the broker
+//! makes the member rejoin. The member keeps its partitions in that case.
 
 use super::kafka::{Annotation, Profile, split};
 use super::requests::JOINED;
@@ -18,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum time for which an inactive member is remembered, in milliseconds.
 const REMEMBERED_MS_MIN: u64 = 60_000;
-/// The maximum number of members that a broker remembers. Above it, the member that would expire
-/// first is evicted and has to rejoin.
+/// The maximum number of group members that a broker remembers. If this limit is exceeded, the
+/// member that would expire first is evicted and has to rejoin.
 const MEMBERS_MAX: usize = 50_000;
 
 /// A member's group and id. The coordinator identifies a static member by the instance id that is
@@ -38,8 +39,9 @@ pub struct Subscribed {
 /// The optional parts of a join.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether the member's id has just been created. A static member can replace another process
-    /// that has the same instance id only if this is set.
+    /// Whether the member id was generated for this join, which means that the client process is
+    /// new. Only a new process of a static member may replace another process that has the same
+    /// instance id.
     pub is_new: bool,
     /// How long the member may take to rejoin after a rebalance is signalled, in milliseconds.
     pub rebalance_ms: Option<u64>,
@@ -171,8 +173,8 @@ pub struct Members {
 
 #[derive(Debug)]
 struct Member {
-    /// The ticket of the member's latest join request. The results of heartbeats that began before
-    /// that join are stale.
+    /// The ticket of the member's latest join request. It is used to recognize heartbeats that
+    /// began before that join, whose results are stale.
     joined_by: Ticket,
     /// The highest epoch that the latest join returned for any topic.
     epoch: u64,
@@ -197,7 +199,8 @@ struct Share {
 #[derive(Debug)]
 struct Pending {
     request: Request,
-    /// For a heartbeat, [`Member::joined_by`] when it began.
+    /// For a heartbeat request, the value that [`Member::joined_by`] had when the heartbeat began.
+    /// If the value has changed since, the member has rejoined and the heartbeat's result is stale.
     joined_by: Option<Ticket>,
     calls: Vec<GroupRequest>,
     results: BTreeMap<usize, Result<GroupReply, GroupError>>,
@@ -326,8 +329,8 @@ impl Members {
                 annotations,
                 transaction,
             } => {
-                // The generation is sent as the member epoch, so a stale commit is fenced even if
-                // this broker does not know the member.
+                // Send the Kafka generation to the coordinator as the member epoch. The coordinator
+                // can then reject a stale commit even if this broker does not know the member.
                 let known = consumer
                     .clone()
                     .and_then(|name| self.members.get(&(group.clone(), name)));
@@ -393,9 +396,10 @@ impl Members {
     ) -> Option<Action> {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
-        // A joining member whose session has expired starts a new membership under its name. This
-        // is not allowed if the member still reads partitions, because other members may have read
-        // further in those partitions in the meantime.
+        // If the coordinator rejects a join because the member's session has expired, retry the
+        // join as a new membership under the same name. Do not retry if the member still claims
+        // partitions, because other members may have read further in those partitions in the
+        // meantime.
         if let (
             Request::Join { .. },
             GroupRequest::Join(JoinTopic {
@@ -446,7 +450,9 @@ impl Members {
                 session_ms,
                 options,
             } => {
-                // Ignore the results of leaving other topics. Those sessions expire anyway.
+                // Use only the results for the subscribed topics, which come first. The remaining
+                // results are for leaving other topics. A failure there is harmless, because the
+                // member's sessions in those topics expire anyway.
                 let share = |(subscribed, result)| {
                     joined(result).map(|(epoch, partitions)| Share {
                         subscribed,
@@ -531,12 +537,13 @@ impl Members {
 
 impl Member {
     fn generation(&self) -> i32 {
-        // Kafka's generation id has fewer bits than an epoch, and clients only compare it for
-        // equality.
+        // Truncate the epoch to the 31 bits of a Kafka generation id. That is safe because clients
+        // compare generation ids only for equality.
         i32::try_from(self.epoch & 0x7fff_ffff).expect("31 bits")
     }
 
-    /// Returns the result of a heartbeat, given the coordinator's response for each share.
+    /// Returns the result of a member's heartbeat, given the coordinator's response for each topic
+    /// that the member subscribes to.
     fn check(
         &self,
         results: impl Iterator<Item = Result<GroupReply, GroupError>>,
@@ -560,8 +567,8 @@ impl Member {
 }
 
 impl Share {
-    /// Returns the partitions that the member must release. It keeps owning them until it rejoins
-    /// without them (G1).
+    /// Returns the partitions that the member still reads but must release. The member remains
+    /// their owner until it rejoins without listing them as owned (G1).
     fn revoked(&self) -> impl Iterator<Item = u32> {
         self.subscribed
             .owned
@@ -581,7 +588,9 @@ fn join(
 ) -> GroupRequest {
     let (consumer, instance) = split(id);
     let (session_ms, options) = joining.unzip();
-    // Setting `held` prevents the request from taking the name over from another process.
+    // A static member with an existing member id must not replace a newer process that has the same
+    // instance id. For such a member, always set `held`, which makes the coordinator reject the
+    // takeover.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join(JoinTopic {
         reader: Reader::Group(group.clone()),

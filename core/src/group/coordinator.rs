@@ -87,14 +87,15 @@ pub enum Input {
         /// `true` if the records are committed or leadership is confirmed. `false` if the outcome
         /// is unknown.
         sure: bool,
-        /// The first offset of the append's snapshot, if it has one and is committed.
+        /// If the append included a snapshot of the coordinator's state and was committed, the
+        /// offset of the snapshot's first record.
         snapshot_at: Option<Offset>,
     },
-    /// An [`Action::Peek`] has completed.
+    /// An [`Action::Peek`], which scans a partition's next records for a work queue, has completed.
     Peeked {
-        /// The peek from the action.
+        /// The scan request from the action.
         peek: Peek,
-        /// The result, or `None` if the peek failed.
+        /// The result of the scan, or `None` if it failed.
         found: Option<Found>,
     },
     /// An [`Action::WriteDeadLetter`] has completed.
@@ -113,8 +114,8 @@ pub enum Input {
     /// A timer tick. The shell must send it several times a second while [`Groups::is_timed`] is
     /// true.
     Tick,
-    /// The cluster metadata has changed. The shell must send this before the [`Input::Deleted`] of
-    /// the same image.
+    /// The cluster metadata has changed. If the new image also deletes topics, the shell must send
+    /// this input before the corresponding [`Input::Deleted`].
     Metadata(Arc<Image>),
     /// Topics were deleted, so no group reads them any more.
     Deleted { topics: BTreeSet<TopicId> },
@@ -140,12 +141,13 @@ pub enum Action {
     /// Confirm that every in-sync replica still accepts this broker as the leader. Then send
     /// [`Input::Settled`].
     Confirm,
-    /// Ask the partition's leader which records are available. Then send [`Input::Peeked`].
+    /// Query a partition's leader for the records that are available to a work queue. Then send
+    /// [`Input::Peeked`].
     Peek(Peek),
     /// Copy a record to the dead-letter topic. Then send [`Input::DeadLetterWritten`].
     WriteDeadLetter(DeadLetter),
-    /// Write a decided transaction's markers, retrying for as long as this state machine exists.
-    /// Then send [`Input::MarkersWritten`].
+    /// Write the commit or abort markers of a transaction whose outcome is decided. Keep retrying
+    /// for as long as this state machine exists. Then send [`Input::MarkersWritten`].
     WriteMarkers(Ending),
     /// Write to the audit log that an abandoned group was deleted.
     Expired(GroupId),
@@ -178,8 +180,9 @@ pub struct Groups {
     /// groups that no longer receive requests.
     swept: Mono,
 
-    /// Unrecognized records, kept verbatim. A later release wrote them, and will need them again
-    /// when it next coordinates this partition.
+    /// Log records that this release does not recognize, kept verbatim. A newer release wrote them,
+    /// and a broker of that release needs them if it becomes the coordinator of this partition
+    /// again.
     foreign: BTreeMap<Vec<u8>, Vec<u8>>,
     log: LogSize,
     in_flight: Option<Round>,
@@ -207,12 +210,12 @@ impl Groups {
         }
     }
 
-    /// Starts receipt numbers at a value derived from the wall clock, unless the log has higher
-    /// numbers.
+    /// Sets a lower bound, derived from the wall clock, for the numbers in the receipts of work
+    /// queue jobs. If the log already has higher numbers, numbering continues above those.
     ///
-    /// Normally the log is enough to keep the numbers from repeating. The clock also avoids numbers
-    /// that are missing from the log: those used by queues that an older broker dropped, and those
-    /// used by the cluster that a backup came from.
+    /// Receipt numbers must not repeat, and normally the log ensures that. However, the log does
+    /// not record the numbers used by queues that an older broker dropped, or by the cluster that a
+    /// backup came from. Starting from the clock avoids those numbers too.
     pub fn number_receipts_from(&mut self, wall_ms: u64) {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }
@@ -233,7 +236,8 @@ impl Groups {
         self.log.opened(&self.snapshot(now));
     }
 
-    /// Tells all waiting clients to retry, because this state machine is no longer the coordinator.
+    /// Returns the replies that make all waiting clients retry. Call it when this broker stops
+    /// being the coordinator.
     pub fn end(&mut self) -> Vec<Action> {
         let mut waiting = self.work.end();
         waiting.extend(self.transactions.end());
@@ -262,7 +266,8 @@ impl Groups {
             },
             Input::Peeked { peek, found } => {
                 self.work.peeked(&peek, found.as_ref());
-                // A failed peek is retried on a later tick.
+                // Assign jobs to waiting workers only if the scan of the partition succeeded. A
+                // failed scan is retried on a later tick.
                 if found.is_some() {
                     let id = QueueId::new(&peek.group, peek.place.topic);
                     self.work.serve(now, &id, &mut self.next, &mut actions);
@@ -273,7 +278,8 @@ impl Groups {
                 outcome,
             } => {
                 self.work.dead_letter_written(now, &dead_letter, outcome);
-                // The finished job may have been blocking the next job with its key.
+                // The dead-lettered job may have been blocking the next job with the same key, so
+                // try again to assign jobs to waiting workers.
                 let id = QueueId::new(&dead_letter.group, dead_letter.place.topic);
                 self.work.serve(now, &id, &mut self.next, &mut actions);
             }
@@ -323,14 +329,17 @@ impl Groups {
         self.dispatch(now, ticket, request, actions);
     }
 
-    /// Passes the next round to the shell, unless it is empty or another round is in flight.
+    /// Starts the next round, which appends the accumulated log records and holds their replies
+    /// until the append is committed. Does nothing if the next round is empty or another round is
+    /// in flight.
     fn start_round(&mut self, now: Mono, actions: &mut Vec<Action>) {
         if self.in_flight.is_some() {
             return;
         }
 
-        // These machines write their records only now, so that one record covers all changes that
-        // a queue or a transactional id has had since the previous round.
+        // Work queues and transactions create their log records only now, just before the append.
+        // One record then covers all changes to a queue or to a transactional id since the previous
+        // append.
         self.work
             .log_changes(now, &mut self.positions, &mut self.next);
         self.transactions.log_changes(now, &mut self.next);
@@ -368,7 +377,8 @@ impl Groups {
         self.in_flight = Some(round);
     }
 
-    /// Handles a round whose outcome is unknown.
+    /// Handles a log append or a leadership confirmation (a round) whose outcome is unknown, and
+    /// fails the requests that were waiting for it.
     fn fail_round(&mut self, now: Mono, round: Round, actions: &mut Vec<Action>) {
         for reply in round.replies {
             let error = if reply.changes {
@@ -379,22 +389,24 @@ impl Groups {
             actions.push(reply.fail(error));
         }
 
-        // It is unknown whether the dead-letter marks were committed. If they were, replaying the
-        // log finds them.
+        // Postpone copying these jobs to the dead-letter topic, because the log records that mark
+        // them as dead letters may not have been committed. If those records were committed,
+        // replaying the log finds them.
         for dead_letter in &round.dead_letters {
             self.work
                 .dead_letter_written(now, dead_letter, DeadLetterOutcome::Later);
         }
 
-        // After a failed confirmation, the state in memory still matches the log. The markers are
-        // written once a later round succeeds.
+        // This round appended nothing and only failed to confirm leadership, so the state in memory
+        // still matches the log. Keep its transaction markers, so that they are written once a
+        // later round succeeds.
         if !round.appends {
             self.next.endings.extend(round.endings);
             return;
         }
 
-        // The next round was never passed to the shell, so its requests were definitely not
-        // applied.
+        // The log records of the requests in `self.next` were never appended, so those requests
+        // were definitely not applied.
         for reply in std::mem::take(&mut self.next).replies {
             actions.push(reply.fail(GroupError::Unavailable));
         }
@@ -420,9 +432,9 @@ impl Groups {
         }
         self.sweep(now);
 
-        // Work queues never expire, because they guarantee that no job is lost. Also, the operator
-        // would recreate the deleted queue of a `Subscription` resource, starting from the first
-        // record.
+        // Exclude groups that have work queues. They never expire, because a work queue guarantees
+        // that no job is lost. In addition, if the queue belongs to a `Subscription` resource, the
+        // operator would recreate it, and it would start again from the topic's first record.
         let mut idle = self.positions.groups();
         idle.retain(|group| !self.members.has_members(group) && !self.work.has_group(group));
         let expired = self.expiry.count_step(now, idle, &mut self.next);
@@ -452,7 +464,8 @@ impl Groups {
     }
 }
 
-/// Releases everything that waited for a round that has succeeded.
+/// Emits the replies and other actions that were held back until a log append or leadership
+/// confirmation (a round) had succeeded.
 fn release(round: Round, snapshot_at: Option<Offset>, actions: &mut Vec<Action>) {
     actions.extend(round.replies.into_iter().map(HeldReply::release));
     actions.extend(round.dead_letters.into_iter().map(Action::WriteDeadLetter));

@@ -1,4 +1,5 @@
-//! A simulation of one partition of the internal topic, its leader, and the destination topic.
+//! A simulation for tests of delayed records. It models one partition of the internal topic that
+//! stores them, that partition's leader, and the destination topic.
 
 use crate::Mono;
 use crate::delay::delivery::batches;
@@ -47,7 +48,8 @@ pub(super) struct Flight {
     pub(super) claim: Claim,
     pub(super) unsent: Vec<(u32, Batch)>,
     pub(super) is_logged: bool,
-    /// The leader has been replaced or has abandoned the delivery, but its requests still arrive.
+    /// Whether the leader that started this delivery has been replaced or has given up on it. The
+    /// delivery's requests still reach the destination.
     pub(super) is_orphan: bool,
 }
 
@@ -60,14 +62,15 @@ pub(super) struct World {
     learned: usize,
     terms: u128,
     pub(super) now: Mono,
-    /// The error of the wall clock.
+    /// How far the simulated wall clock is off from the true time, in milliseconds.
     pub(super) wall_off: i64,
     pub(super) later: Delays,
     pub(super) flights: Vec<Flight>,
     pub(super) partitions: u32,
     /// The epoch and the record count of each producer's last batch in each partition.
     pub(super) producers: BTreeMap<(u32, Uuid), (u16, u32)>,
-    /// The partition, number and time of each stored record.
+    /// Each record that was delivered to the destination topic: its partition, the number that
+    /// identifies it in the test, and the time of delivery.
     pub(super) published: Vec<(u32, u32, Mono)>,
     pub(super) repeats: usize,
     pub(super) moves: usize,
@@ -91,7 +94,8 @@ impl World {
         self.log.push((base, self.wall(), batch));
     }
 
-    /// Publishes one record, whose id is its number.
+    /// Publishes one delayed record for the partition `to`. `number` is used as the record's key,
+    /// value and publish id.
     pub(super) fn publish(&mut self, to: u32, number: u32, schedule: Schedule) {
         let id = Some(Uuid::from_u128(number.into()));
         self.store(
@@ -195,7 +199,9 @@ impl World {
         }
     }
 
-    /// Applies a partition's rule for idempotent producers. Returns whether the batch is stored.
+    /// Simulates appending a batch to a destination partition, with the deduplication that applies
+    /// to idempotent producers. Returns whether the batch is accepted, either as new or as a
+    /// duplicate.
     fn offer(&mut self, partition: u32, batch: &Batch) -> bool {
         let producer = batch.producer().unwrap();
         assert_eq!(producer.first_sequence, 0);
@@ -228,7 +234,8 @@ impl World {
         )
     }
 
-    /// Performs all actions that are due. Deliveries fail unless `takes` accepts their partition.
+    /// Performs all actions that are due. A delivery succeeds only if `takes` returns true for its
+    /// destination partition.
     pub(super) fn run(&mut self, takes: impl Fn(u32) -> bool) {
         loop {
             let end = self.end;

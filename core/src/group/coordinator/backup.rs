@@ -42,7 +42,8 @@ impl Groups {
         all
     }
 
-    /// Imports one entry of a backup, which holds either redrive marks or a reader's progress.
+    /// Imports one entry of a backup. The entry records either which dead letters were redriven, or
+    /// a reader's progress.
     pub(super) fn import(
         &mut self,
         now: Mono,
@@ -86,7 +87,8 @@ impl Groups {
             }
             if adds_jobs {
                 self.work.import(now, &id, committed, saved);
-                // A queue's record includes its committed offset.
+                // Log the imported queue. No separate offset record is needed, because a queue's
+                // log record includes its committed offset.
                 self.work
                     .log_changes(now, &mut self.positions, &mut self.next);
                 return Ok(());

@@ -1,9 +1,10 @@
 //! Compaction of a coordinator's log. When the log is much larger than the live state, a snapshot
-//! of that state is appended. Once the snapshot is committed, the log is trimmed to start there.
+//! of that state is appended. Once the snapshot is committed, the log is trimmed to start at the
+//! snapshot.
 //!
-//! If the coordinator fails before the trim, all records before the snapshot remain, and the
-//! snapshot only repeats the state that they produce. If it fails after the trim, the complete
-//! snapshot remains. In both cases, replaying the log gives the same state.
+//! A coordinator failure at any point is safe, because replaying the log gives the same state.
+//! Before the trim, the log still has all earlier records, and the snapshot only repeats the state
+//! that they produce. After the trim, the log has the complete snapshot.
 
 use super::super::records::{self, Record};
 use super::Groups;

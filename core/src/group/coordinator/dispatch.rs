@@ -1,5 +1,6 @@
-//! Passes each request to its machine, and holds the rules that span several machines. Most of them
-//! keep a group from using one topic both as a consumer group and as a work queue.
+//! Passes each coordinator request to the state machine that handles it, such as memberships, work
+//! queues or transactions. Also enforces the rules that involve several of those machines. Most of
+//! these rules prevent a group from using one topic both as a consumer group and as a work queue.
 
 use super::members::Assignment;
 use super::round::HeldReply;
@@ -23,7 +24,8 @@ use crate::record::transaction::Marker;
 use std::collections::BTreeSet;
 
 impl Groups {
-    /// Applies a request, and holds its response in the next round.
+    /// Applies a request. The response is held back until the coordinator's next log append or
+    /// leadership confirmation has succeeded.
     pub(super) fn dispatch(
         &mut self,
         now: Mono,
@@ -38,7 +40,8 @@ impl Groups {
 
         let done = |()| GroupReply::Done;
         let result = match request {
-            // These two may have to wait, so their machines respond when they are ready.
+            // `Work` and `Transaction` requests may have to wait, so their state machines send the
+            // response themselves when it is ready.
             GroupRequest::Work(request) => {
                 return self.work_request(now, ticket, request, actions);
             }
@@ -215,10 +218,12 @@ impl Groups {
         self.next.records.push(record);
     }
 
-    /// Applies a transaction's marker to the offsets that it has left pending in a group.
+    /// Commits or discards the offsets that a transaction has left pending in a group, according to
+    /// the transaction's marker.
     ///
-    /// Each offset is committed before its pending record is deleted. So if only some of these
-    /// records reach the log, applying the marker again completes the change.
+    /// For each offset, the log record that commits it precedes the record that deletes the pending
+    /// offset. If only some of these records reach the log, applying the marker again therefore
+    /// completes the change.
     fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) {
         for ended in self.pending.take_ended(group, marker) {
             let Position(_, topic, partition) = ended.position;
@@ -316,7 +321,8 @@ impl Groups {
             .forget(|reader, _| reader.group() == Some(group));
         self.next.records.extend(offsets);
 
-        // Without a tombstone, the log had nothing about this group.
+        // If the deletion produced no log records, nothing was stored for this group, so the group
+        // does not exist.
         if self.next.records.len() == records_before {
             return Err(GroupError::NotFound);
         }
@@ -418,8 +424,8 @@ impl Groups {
         id: LedgerId,
         operation: redrive::Operation,
     ) -> Result<redrive::Outcome, GroupError> {
-        // Reject a redrive for a group or topic that was just deleted, because its log records
-        // would never be cleaned up.
+        // Reject a redrive whose group or topics were just deleted. The cleanup for the deletion
+        // has already run, so the redrive's records would stay in the coordinator's log forever.
         if let redrive::Operation::Begin(plan) = &operation {
             if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
                 return Err(GroupError::Unavailable);
@@ -472,7 +478,8 @@ impl Groups {
         if self.members.is_coordinator_assigned(group) {
             return Err(GroupError::Polls);
         }
-        // Such members do not name their topics, so a work queue on any topic excludes them.
+        // Members that assign partitions themselves do not report their topics to the coordinator.
+        // Reject such a member if the group has an active work queue on any topic.
         if self.work.is_in_use(group, None) {
             return Err(GroupError::Works);
         }
@@ -492,7 +499,8 @@ impl Groups {
             return Err(GroupError::ClientAssigned);
         }
 
-        // The broker that the member is connected to may not know yet that a topic was deleted.
+        // Remove deleted topics from the subscription. The broker that forwarded this heartbeat may
+        // not know yet that they were deleted.
         heartbeat
             .topics
             .retain(|(topic, _)| !self.deleted.contains(topic));

@@ -1,7 +1,7 @@
 //! Deletes groups that have been unused for a configured time.
 //!
-//! A group's idle time grows only while a coordinator is running and measuring it. So neither a
-//! wrong clock nor a cluster outage causes a group to be deleted.
+//! A group's idle time grows only while a coordinator is running and measuring it. A wrong wall
+//! clock or a cluster outage therefore cannot cause a group to be deleted.
 
 use super::round::Round;
 use crate::Mono;
@@ -11,16 +11,17 @@ use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum step by which idle times grow, in milliseconds. A step is an eighth of the expiry
-/// limit, up to this maximum. A failover loses the time counted in the current step.
+/// Idle times of groups are updated periodically, in steps of one eighth of the expiry limit. This
+/// is the maximum length of such a step, in milliseconds. If the coordinator fails over, the
+/// elapsed part of the current step is not counted.
 const STEP_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     limit_ms: Option<u64>,
     step_began: Mono,
-    /// The groups that were idle when the current step began, with their idle time. Using a group
-    /// removes its entry.
+    /// The idle time in milliseconds of each group that was idle at the last periodic update. Using
+    /// a group removes its entry.
     idle_ms: BTreeMap<GroupId, u64>,
 }
 
@@ -64,8 +65,9 @@ impl Expiry {
         has_level && now >= self.step_began + step_ms(limit_ms)
     }
 
-    /// Adds one step to the idle time of the groups that have been idle throughout the step, and
-    /// starts the next step. Returns the groups that have reached the limit.
+    /// Performs the periodic update of idle times. Each group that has been idle since the previous
+    /// update gains one update interval (a step) of idle time. Returns the groups whose idle time
+    /// has reached the expiry limit.
     pub(super) fn count_step(
         &mut self,
         now: Mono,
@@ -93,7 +95,8 @@ impl Expiry {
             }
         }
 
-        // The remaining groups have expired or are no longer idle.
+        // The groups that are left in `before` have either expired or are no longer idle. Delete
+        // their idle times from the log.
         for group in before.keys() {
             next.records.push(records::of_idle_time(group, None));
         }

@@ -13,15 +13,15 @@ use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The groups that have members. A group is in at most one of the two maps.
+/// The groups that have members. A group is in either `groups` or `rebalances`, never in both.
 #[derive(Debug, Default)]
 pub(super) struct Memberships {
-    /// The highest epoch of any group so far, including deleted groups. A recreated group continues
-    /// above it.
+    /// The highest epoch that any group has had, including deleted groups. A group that is
+    /// recreated starts above this value, so that its epochs do not repeat.
     pub(super) epochs: u64,
     /// Groups whose partitions the coordinator assigns.
     pub(super) groups: BTreeMap<GroupId, Membership>,
-    /// Groups whose members assign the work themselves.
+    /// Kafka groups whose members assign the partitions themselves.
     rebalances: BTreeMap<GroupId, rebalance::Group>,
     rules: Rules,
 }
@@ -54,7 +54,7 @@ impl Memberships {
         };
     }
 
-    /// Replays a record of a group whose members assign the work themselves.
+    /// Replays a log record of a Kafka group whose members assign the partitions themselves.
     pub(super) fn replay_rebalance(
         &mut self,
         name: GroupId,
@@ -121,8 +121,9 @@ impl Memberships {
                 .is_some_and(|membership| membership.topics.contains_key(&topic))
     }
 
-    /// Like [`Self::reads`], but trusts the assignment that the members have computed, once it is
-    /// stable.
+    /// Like [`Self::reads`], but more precise for a group whose members assign partitions
+    /// themselves. Once that group's assignment is stable, the result depends on whether the
+    /// assignment includes the topic.
     pub(super) fn is_assigned_topic(&self, group: &GroupId, topic: TopicId) -> bool {
         match self.rebalances.get(group) {
             Some(rebalance) => rebalance.may_read(topic),
@@ -189,7 +190,8 @@ impl Memberships {
         let partitions = membership.join(now, joining, &mut self.epochs);
         let member_epoch = membership.epoch;
 
-        // This also removes the entry that a rejected first member has left empty.
+        // Call `log_changes` even if the join failed. If the group's first member was rejected,
+        // this call removes the empty entry that was created for the group above.
         self.log_changes(group, next);
         Ok(Assignment {
             member_epoch,
@@ -222,13 +224,14 @@ impl Memberships {
             return self.check_committer(now, commit);
         }
 
-        // A commit in a transaction that identifies no member is fenced only by the producer epoch.
+        // A transactional commit that identifies no group member skips the membership check. Only
+        // its producer epoch protects against a stale commit.
         if commit.consumer.is_none() && commit.member_epoch.is_none() {
             return Ok(0);
         }
         match self.check_committer(now, commit) {
-            // As in Kafka, the correct generation is enough while the group waits for its
-            // assignment.
+            // As in Kafka, accept a transactional commit with the correct generation even while the
+            // group is rebalancing and waiting for its new assignment.
             Err(GroupError::Rebalancing) => Ok(0),
             checked => checked,
         }
@@ -243,7 +246,8 @@ impl Memberships {
             return Ok(membership.map_or(0, |membership| membership.epoch));
         }
 
-        // Kafka clients get more specific errors when they are fenced.
+        // Only commits from Kafka clients have an annotation. Those clients get more specific
+        // errors than `Fenced` when their commit is rejected.
         let is_kafka = commit.annotation.is_some();
         let unknown = if is_kafka {
             GroupError::UnknownMember
@@ -265,7 +269,8 @@ impl Memberships {
         }
 
         let Some(membership) = self.groups.get_mut(group) else {
-            // A client that sends an epoch was once a member, and its membership has ended.
+            // The group has no members. A commit with a member epoch comes from a former member
+            // whose membership has ended, so reject it. A commit without an epoch is allowed.
             return match commit.member_epoch {
                 Some(_) => Err(unknown),
                 None => Ok(0),
@@ -299,8 +304,10 @@ impl Memberships {
         }
     }
 
-    /// Joins a group whose members assign the work themselves. After this and the following Kafka
-    /// operations, the caller must call [`Self::log_changes`], even if they fail.
+    /// Adds a member to a Kafka group whose members assign the partitions themselves.
+    ///
+    /// The caller must call [`Self::log_changes`] afterwards, even if this method fails. The same
+    /// applies to the methods below that handle other Kafka requests.
     pub(super) fn join_to_assign(
         &mut self,
         now: Mono,
@@ -391,8 +398,9 @@ impl Memberships {
         membership.heartbeat(now, heartbeat, &mut self.epochs)
     }
 
-    /// Returns a group whose members assign partitions themselves. Fails with [`GroupError::Polls`]
-    /// if the coordinator assigns this member's partitions.
+    /// Returns the state of a Kafka group whose members assign partitions themselves. Fails with
+    /// [`GroupError::Polls`] if the member `id` instead belongs to a group whose partitions the
+    /// coordinator assigns.
     fn rebalance_of(
         &mut self,
         group: &GroupId,
@@ -409,8 +417,8 @@ impl Memberships {
         })
     }
 
-    /// Removes the expired sessions of one group. Afterwards the group is known only if it has
-    /// members.
+    /// Removes a group's members whose sessions have expired. If no member is left, the group's
+    /// membership entry is removed too.
     pub(super) fn expire(&mut self, now: Mono, group: &GroupId, next: &mut Round) {
         if let Some(membership) = self.groups.get_mut(group) {
             membership.expire(now, &mut self.epochs);
@@ -432,7 +440,7 @@ impl Memberships {
         self.log_all_changes(next);
     }
 
-    /// Removes all members from deleted topics.
+    /// Ends all memberships in the topics that were deleted.
     pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>, next: &mut Round) {
         for membership in self.groups.values_mut() {
             for topic in deleted {
@@ -479,7 +487,8 @@ fn take_change(group: &GroupId, membership: &mut Membership) -> Option<Record> {
     Some(records::of_group(group, stored))
 }
 
-/// Reassembles the member id that [`split`] took apart.
+/// Rebuilds a commit's Kafka member id from its consumer name and instance suffix. This is the
+/// inverse of [`split`].
 fn kafka_member_id(commit: &CommitOffset) -> Option<ConsumerId> {
     let name = commit.consumer.as_ref()?;
     match &commit.instance {

@@ -9,8 +9,9 @@ use crate::ids::{GroupId, TopicId};
 use crate::record::transaction::{Marker, TransactionNumber};
 use std::collections::BTreeMap;
 
-/// How long a group remembers that a transaction has ended, in milliseconds. This is far longer
-/// than a request between two coordinators takes.
+/// How long a group remembers that a transaction has ended, so that it can reject late commits of
+/// that transaction, in milliseconds. This is far longer than a request between two coordinators
+/// can take.
 const ENDED_KEPT_MS: u64 = TIMEOUT_MS_MAX;
 
 #[derive(Debug, Default)]
@@ -68,8 +69,9 @@ impl PendingOffsets {
         old.map(|(key, _)| records::of_ended(&key, None))
     }
 
-    /// Checks that a transaction has not ended in a group. A delayed commit would otherwise stay
-    /// pending forever, because no marker would follow it.
+    /// Rejects an offset commit whose transaction has already ended in this group. Such a late
+    /// commit would stay pending forever, because the transaction's marker has already been
+    /// applied.
     pub(super) fn require_open(
         &self,
         group: &GroupId,
@@ -102,9 +104,9 @@ impl PendingOffsets {
         record
     }
 
-    /// Removes and returns the pending offsets that a marker ends: those of its transaction, and
-    /// those of the producer's earlier transactions. A marker without a number ends all of the
-    /// producer's offsets.
+    /// Removes and returns the pending offsets that a transaction marker resolves. These are the
+    /// offsets of the marker's transaction and of the same producer's earlier transactions. A
+    /// marker without a transaction number resolves all of the producer's pending offsets.
     pub(super) fn take_ended(&mut self, group: &GroupId, marker: Marker) -> Vec<EndedOffset> {
         let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
             *producer_id == marker.producer.id
@@ -144,8 +146,8 @@ impl PendingOffsets {
         Some(record)
     }
 
-    /// Drops the pending offsets for a position that is committed outside a transaction, because
-    /// the later commit wins.
+    /// Discards the pending transactional offsets of one reader and partition. Call it when an
+    /// offset is committed there outside a transaction, because that later commit takes precedence.
     pub(super) fn supersede(&mut self, at: &Position) -> Vec<Record> {
         if self.offsets.is_empty() {
             return Vec::new();

@@ -41,8 +41,9 @@ impl Standing {
             out,
             ..
         } = self.queue.unwrap_or_default();
-        // A queue also counts the transaction markers and aborted records after the last job as
-        // finished.
+        // Count the offsets that the queue has not finished. `finished` also counts transaction
+        // markers and aborted records after the last job, so it may extend beyond the high
+        // watermark in `ends`. Therefore subtract it from `finished_end` if that is higher.
         let unfinished = ends
             .high_watermark
             .max(finished_end)
@@ -84,8 +85,9 @@ impl GroupDescription {
 }
 
 impl Groups {
-    /// Returns each group's progress from local state. Leadership is not confirmed first, so use
-    /// the result only for metrics.
+    /// Returns each group's progress from this coordinator's state in memory. The result may be
+    /// stale, because this broker does not first confirm that it is still the coordinator. Use the
+    /// result only for metrics.
     pub fn places(&self) -> Places {
         let mut groups = self.positions.groups();
         groups.extend(self.members.names().cloned());
@@ -117,7 +119,9 @@ fn standings(
                 .map_or(0, |entry| entry.partitions.len()),
         )
     };
-    // A consumer may stop before it has committed in every partition.
+    // Include every partition of each topic in which the group has committed an offset. A consumer
+    // may have stopped before it committed in all partitions, and the remaining partitions have lag
+    // too.
     let topics: BTreeSet<TopicId> = committed.iter().map(|(topic, ..)| *topic).collect();
     let unread = topics
         .into_iter()
@@ -142,7 +146,8 @@ fn standings(
         ..
     } in queues
     {
-        // Jobs also wait in partitions that no worker has asked for yet.
+        // Include every partition of the queue's topic. A partition from which no worker has
+        // requested jobs yet has no queue state, but its records still count as waiting jobs.
         let untouched = partitions_of(*topic).map(|partition| OpenRecords {
             partition,
             ..OpenRecords::default()
@@ -189,9 +194,11 @@ mod tests {
             (-1, Some(99), 0, 1, Some(0)),
             (9, Some(50), 80, 20, Some(80)),
             (99, Some(100), 0, 0, None),
-            // The high watermark was read before the last jobs were published.
+            // The queue has finished jobs beyond the high watermark of 100. This happens if the
+            // high watermark was read before the last jobs were published.
             (119, Some(120), 0, 0, None),
-            // The committed offset bounds the lag even if no job is counted as finished.
+            // Even if the queue counts no job as finished, the lag includes only the records after
+            // the committed offset.
             (39, Some(0), 0, 60, Some(40)),
         ] {
             let queue = finished.map(|finished| OpenRecords {
