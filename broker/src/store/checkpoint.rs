@@ -1,26 +1,30 @@
-//! Checkpointing a write-ahead log, and keeping it short.
+//! Checkpoints an SQLite write-ahead log, so that the log stays short.
 //!
-//! SQLite can checkpoint automatically after a commit, but it ignores errors and retries later.
-//! That is unsafe, because a successful sync proves nothing about the data of an earlier failed
-//! sync. The writer of a file therefore runs its checkpoints itself, and must exit the process
-//! after any error from this module.
+//! SQLite can checkpoint automatically after a commit, but it then ignores errors and retries
+//! later. That is unsafe, because data may have been lost in a failed sync even if a later sync
+//! succeeds. The code that writes a file therefore runs its checkpoints explicitly, and must exit
+//! the process after any error from this module.
 
 use super::error::is_full;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode};
 use std::time::{Duration, Instant};
 
-/// How long a checkpoint waits for readers. Readers in this process finish a page in milliseconds.
-/// Another program may hold its snapshot for minutes, and publishers must not wait for it.
+/// How long a checkpoint waits for readers. The wait can be short, because readers in this process
+/// finish a read within milliseconds. Another program may keep a read transaction open for minutes,
+/// and publishers must not be blocked for that long.
 const READERS_WAIT: Duration = Duration::from_millis(100);
-/// How long all other operations wait for other programs' locks.
+/// How long SQLite operations other than checkpoints wait for a lock that another program holds.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
-/// Bytes of new records that trigger an early checkpoint, before the log reaches `move_at` pages.
-/// This keeps each checkpoint short. All publishers wait while a checkpoint writes, so one busy
-/// topic would otherwise raise the tail latency of the other topics.
+/// After this many bytes of new records, a checkpoint runs early, even though the write-ahead log
+/// has not reached `LogKeeper::move_at` pages.
+///
+/// Early checkpoints keep each checkpoint short. All publishers wait while a checkpoint writes, so
+/// long checkpoints caused by one busy topic would raise the tail latency of all topics.
 const EARLY_BYTES: u64 = 256 << 10;
-/// Minimum time between a checkpoint and the next early one. It bounds the cost of their syncs.
+/// The minimum time between any checkpoint and the next early checkpoint (see `EARLY_BYTES`). Each
+/// checkpoint syncs to disk, so this pause limits the time spent on those syncs.
 const EARLY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Keeps the write-ahead log of one file short.
@@ -29,10 +33,13 @@ pub(super) struct LogKeeper {
     /// Once the log has this many pages, each commit is followed by a checkpoint that does not wait
     /// for readers.
     move_at: i64,
-    /// Once the log has this many pages, a checkpoint waits for readers. SQLite restarts a log only
-    /// when no reader is using it, which may never happen if readers overlap.
+    /// Once the write-ahead log has this many pages, a checkpoint waits for readers to finish, so
+    /// that the log can be restarted from its beginning. SQLite restarts the log only when no
+    /// reader is using it. Without the wait, overlapping reads could prevent the restart
+    /// indefinitely.
     reset_at: i64,
-    /// A higher threshold that replaces `reset_at` while a long-running reader blocks the restart.
+    /// If a long-running reader has prevented a restart of the write-ahead log, the next attempt is
+    /// made when the log has this many pages, instead of at `reset_at`. Otherwise this is 0.
     waits_until: i64,
     /// Bytes of records that were added since the last checkpoint.
     added: u64,
@@ -40,8 +47,8 @@ pub(super) struct LogKeeper {
 }
 
 impl LogKeeper {
-    /// The thresholds for `pubsub.sqlite`: 8 and 16 MiB. The log may exceed them by one
-    /// transaction.
+    /// The thresholds for `pubsub.sqlite`: `move_at` is 8 MiB and `reset_at` is 16 MiB. The
+    /// write-ahead log may exceed them by the size of one transaction.
     pub(super) const fn of_records() -> Self {
         Self {
             move_at: 1_000,
@@ -52,8 +59,9 @@ impl LogKeeper {
         }
     }
 
-    /// The thresholds for `meta.sqlite`. They are low, so that the file grows early, while there is
-    /// still disk space. Its log can then be restarted even on a full disk.
+    /// The thresholds for `meta.sqlite`. They are low, so that checkpoints move new pages into the
+    /// database file early, while there is still disk space. A later checkpoint then need not grow
+    /// the file, so the write-ahead log can be restarted even on a full disk.
     pub(super) const fn of_promises() -> Self {
         Self {
             move_at: 100,
@@ -156,8 +164,8 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Log> {
         })
     });
     match found {
-        // Not fatal: a lack of space is detected before anything is synced, and the log keeps its
-        // contents.
+        // These errors are not fatal. SQLite detects a full disk or a lock before it syncs
+        // anything, and the write-ahead log keeps its contents for a later checkpoint.
         Err(error)
             if is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) =>
         {

@@ -1,5 +1,6 @@
-//! The write connection of `pubsub.sqlite`, which is the only commit point. The writer and the
-//! rewriter take turns with it.
+//! The write connection of `pubsub.sqlite`. A change to the stored records takes effect only when
+//! it is committed on this connection. The writer thread and the background rewriter thread take
+//! turns using it.
 
 use super::append::Appender;
 use super::checkpoint::{self, LogKeeper};
@@ -18,24 +19,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Number of commits between two measurements of the reusable pages.
+/// The number of commits between two measurements of the free pages in `pubsub.sqlite`, which
+/// SQLite can reuse without growing the file.
 const REUSABLE_EVERY: u64 = 64;
 
 pub(super) struct Committer {
-    /// Segments for commits that bypass the head.
+    /// The open segments for large writes, which go directly into a segment instead of the head.
     pub(super) direct: Appender,
     pub(super) connection: Connection,
     keeper: LogKeeper,
     shared: Arc<Shared>,
     space: Arc<Space>,
     pub(super) head: Head,
-    /// No batch in the head or the catalog belongs to a replica with this number or a higher one.
+    /// The id to assign to the next new replica. It is higher than the replica id of every batch in
+    /// the head and the catalog.
     next_part: i64,
     /// Rows in the head that no longer belong to any replica's log.
     pub(super) dead: Vec<DeadRow>,
-    /// Replicas whose stored row may be out of date.
+    /// The replicas whose row in the table `part` may be out of date.
     pub(super) unsaved: BTreeSet<TopicPartition>,
-    /// Replicas that may have extents below their log start.
+    /// The replicas whose log start has advanced, so that the catalog may still have extents of
+    /// deleted records.
     pub(super) trimmed: BTreeSet<TopicPartition>,
     /// When the head was last flushed.
     pub(super) flushed: Option<Instant>,
@@ -110,8 +114,9 @@ impl Committer {
         // A transaction that changed nothing is committed without a sync.
         let is_synced = sql.total_changes() != changes_before;
 
-        // The count of truncations is odd while the file and the logs in memory may disagree. That
-        // lets readers detect a truncation during their read.
+        // If this transaction truncates a log, increment `truncations` both before and after the
+        // commit. The counter is therefore odd while the file and the in-memory logs may disagree.
+        // Readers check the counter to detect a truncation that overlapped their read.
         let truncations = &shared.truncations;
         truncations.fetch_add(truncates.into(), Ordering::SeqCst);
         let committed = sql.commit();
@@ -129,16 +134,18 @@ impl Committer {
         Ok(result)
     }
 
-    /// Follows a faster commit at once, but slower ones only gradually, so that a few large commits
-    /// do not count as a slow disk.
+    /// Updates `sync_time` with the duration of a commit. The estimate drops immediately after a
+    /// faster commit, but rises only gradually after slower commits. A few large commits therefore
+    /// do not make the disk appear slow.
     fn record_sync_time(&mut self, elapsed: Duration) {
         let slightly_slower = self.sync_time + self.sync_time / 64 + Duration::from_micros(1);
         self.sync_time = elapsed.min(slightly_slower);
     }
 
-    /// Adopts the state of the head that was just committed.
+    /// Replaces the in-memory state of the head with the state that was just committed.
     fn replace_head(&mut self, head: Head) {
-        // Emptying the frozen table has deleted its dead rows too.
+        // If this commit emptied the head's inactive table after a flush, the obsolete rows in that
+        // table are already deleted. Remove them from the list of rows to delete.
         if self.head.has_frozen() && !head.has_frozen() {
             self.dead.retain(|row| table_of(row.id) == head.active);
         }
@@ -154,7 +161,8 @@ impl Committer {
         let mut logs = self.shared.logs_mut();
 
         for (partition, change) in changes {
-            // A log that was deleted or reset no longer has its id, and its rows are dead.
+            // If a log was deleted or reset, its old id is no longer in use. Add all head rows of
+            // the old log to the list of rows to delete.
             let new_id = change.as_ref().map(|change| change.part.id);
             if let Some(old) = logs.get(&partition)
                 && Some(old.part.id) != new_id
@@ -183,7 +191,10 @@ impl Committer {
                 log.rows.shrink_to(2 * log.rows.len());
             }
 
-            // New extents may begin with batches that were trimmed while they were in the head.
+            // Check whether the catalog may now have extents below the log start. That is possible
+            // if the log start has advanced. It is also possible if the replica has just got its
+            // first extents, because a flush can copy batches that were trimmed while they were in
+            // the head.
             let has_start_moved = part.log_start > log.part.log_start;
             let had_no_extents = log.part.bytes == 0;
             if part.bytes > 0 && (has_start_moved || had_no_extents) {
@@ -226,8 +237,8 @@ impl Committer {
     }
 }
 
-/// The committer behind a fair lock, plus the state that the writer and the rewriter share without
-/// the lock.
+/// Shares the `Committer` between the writer thread and the rewriter thread, using a fair lock.
+/// Also holds the state that both threads access without that lock.
 pub(super) struct Turns {
     /// `None` after a failure, so that nothing more is committed.
     committer: Mutex<Option<Committer>>,
@@ -249,18 +260,19 @@ impl Turns {
         }
     }
 
-    /// Runs `work` with the committer. Blocks.
+    /// Runs `work` with the committer. Blocks the thread until the committer is available.
     ///
     /// # Errors
-    /// Unless the error [is transient](StoreError::is_passing), all later calls fail with
-    /// [`StoreError::Closed`].
+    /// Returns the error of `work`. Unless that error [is transient](StoreError::is_passing), all
+    /// later calls fail with [`StoreError::Closed`].
     pub(super) fn with<T>(
         &self,
         work: impl FnOnce(&mut Committer) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let mut slot = self.committer.blocking_lock();
 
-        // Take the committer out of the slot, so that a panic also prevents further commits.
+        // Take the committer out of the mutex, and put it back only if it is still usable. If
+        // `work` panics, the mutex then stays empty, which prevents further commits.
         let mut committer = slot.take().ok_or(StoreError::Closed)?;
         let result = work(&mut committer);
 

@@ -18,13 +18,14 @@ pub(crate) struct Clean {
     pub(crate) settling: Option<Settling>,
 }
 
-/// Tombstones whose keys have no older records left.
+/// Describes tombstones that compaction still retains, although it has already removed all older
+/// records with the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Settling {
     /// The tombstones are below this offset.
     pub(crate) end: Offset,
-    /// When the last older records with the tombstones' keys were removed, in milliseconds
-    /// since 1970.
+    /// The time at which compaction finished removing the older records that these tombstones
+    /// delete, in milliseconds since the Unix epoch.
     pub(crate) since_ms: i64,
 }
 
@@ -48,8 +49,8 @@ pub(super) fn save(connection: &Connection, part: i64, clean: &Clean) -> rusqlit
     Ok(())
 }
 
-/// Reads a log's compaction progress, and the base offsets of the batches that are remembered for
-/// idempotent producers.
+/// Reads a log's compaction progress. Also returns the base offsets of the batches that the log
+/// tracks in order to detect retries by idempotent producers.
 pub(super) fn clean(
     connection: &Connection,
     part: i64,

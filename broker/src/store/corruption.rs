@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::Notify;
 
-/// Maximum number of corrupt offsets tracked per replica. Any others are found again after these
-/// are repaired.
+/// The maximum number of corrupt offsets that are tracked per replica. Further corrupt offsets are
+/// not recorded. They are detected again after the tracked offsets have been repaired.
 const OFFSETS_MAX: usize = 64;
 
 type Offsets = BTreeMap<TopicPartition, BTreeSet<Offset>>;
@@ -37,7 +37,8 @@ impl Corruption {
             .collect()
     }
 
-    /// Waits until an offset was added since the last call. Only one task may call it.
+    /// Waits until a corrupt offset has been recorded since the previous call. Only one task may
+    /// call this method.
     pub(crate) async fn found(&self) {
         self.found.notified().await;
     }

@@ -1,13 +1,14 @@
-//! Checksums of rows, and the digest of a whole file. SQLite provides neither.
+//! Row checksums and whole-file digests, which detect corruption. SQLite provides neither.
 //!
-//! A file's *digest* is the XOR of the hashes of its rows, and each commit stores it. It reveals a
-//! changed, missing or outdated row, but verifying it requires reading all rows. Therefore, rows
-//! that a running broker reads individually also have a *checksum*. Rows that it reads per replica
-//! are compared with a per-replica digest in memory.
+//! A file's *digest* is the XOR of the hashes of all its rows, and each commit stores the new
+//! digest. The digest reveals any changed, missing or outdated row, but verifying it requires
+//! reading the whole file. A running broker therefore uses two cheaper checks. Rows that are read
+//! individually have their own *checksum*. Rows that are read for one replica at a time are
+//! compared with a per-replica digest in memory.
 //!
-//! Temporary triggers update the digest, so no statement can omit the update. A trigger removes the
-//! hash of the row as it is actually stored, so overwriting or deleting a corrupt row does not hide
-//! the corruption.
+//! Temporary SQL triggers update the digest, so no statement can omit the update. When a row is
+//! overwritten or deleted, the trigger removes the hash of the row as it was actually stored. If
+//! that row was corrupt, the digest stays wrong, so the corruption can still be detected.
 
 use super::error::corrupt;
 use rusqlite::functions::{Context, FunctionFlags};
@@ -17,9 +18,10 @@ use rusqlite::{Connection, Row};
 /// Tables, each with the columns that its hashes cover.
 pub(super) type Tables = [(&'static str, &'static str)];
 
-/// Hashes the values of a row. This is part of the file format.
+/// Hashes the values of a row. The hash function is part of the file format.
 ///
-/// Unlike a CRC it is not linear, so the same change to two rows does not cancel out in a digest.
+/// A digest combines row hashes with XOR. With a linear function such as a CRC, the same change to
+/// two rows would cancel out in the digest. This function is not linear, so it avoids that problem.
 pub(super) fn hash<'a>(values: impl IntoIterator<Item = ValueRef<'a>>) -> i64 {
     let mut state = 0;
     for value in values {
@@ -53,7 +55,7 @@ fn mix(state: u64, word: u64) -> u64 {
     state ^ (state >> 29)
 }
 
-/// Half of a hash, to keep rows small.
+/// Returns a row's checksum. It uses only 32 of the 64 bits of the row's hash, to keep rows small.
 fn checksum<'a>(values: impl IntoIterator<Item = ValueRef<'a>>) -> i64 {
     hash(values) >> 32
 }
@@ -129,7 +131,8 @@ pub(super) fn verify_pages(sql: &Connection) -> rusqlite::Result<()> {
 /// Makes a connection keep `temp.tracked.digest` up to date, starting from the tables' current
 /// `digest`.
 pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite::Result<()> {
-    // Without the pragma, no trigger fires for the row that `INSERT OR REPLACE` deletes.
+    // Enable `recursive_triggers`. Without it, the `DELETE` trigger does not fire for a row that
+    // `INSERT OR REPLACE` replaces.
     sql.execute_batch("PRAGMA recursive_triggers=ON; CREATE TEMP TABLE tracked(digest INTEGER)")?;
     sql.execute("INSERT INTO tracked VALUES (?1)", [digest])?;
 
@@ -164,7 +167,8 @@ pub(super) fn tracked(sql: &Connection) -> rusqlite::Result<i64> {
 /// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must
 /// already have been verified, and must never be changed with `UPDATE`.
 pub(super) fn track_replicas(sql: &Connection, tables: &Tables) -> rusqlite::Result<()> {
-    // SQL has no XOR.
+    // Combines two digests with XOR. SQLite has no XOR operator, so it is computed as
+    // `(a | b) & ~(a & b)`.
     const MERGE: &str = "ON CONFLICT DO UPDATE SET digest = (digest | excluded.digest) & ~(digest & excluded.digest)";
     sql.execute_batch(
         "CREATE TEMP TABLE tracked_replica(part, name, digest, PRIMARY KEY(part, name)) WITHOUT ROWID",
@@ -185,7 +189,8 @@ pub(super) fn track_replicas(sql: &Connection, tables: &Tables) -> rusqlite::Res
     Ok(())
 }
 
-/// Reads and verifies a replica's rows, on the connection that [tracks](track_replicas) them.
+/// Reads a replica's rows from `table`, and verifies them against the replica's digest. `sql` must
+/// be the connection that [tracks](track_replicas) those digests.
 pub(super) fn rows_of<T>(
     sql: &Connection,
     table: &str,

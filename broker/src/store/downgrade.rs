@@ -40,12 +40,14 @@ pub enum Release {
     V0_3,
 }
 
-/// Converts the volume of a stopped broker. If the conversion is interrupted, run it again. Earlier
-/// releases cannot detect a corrupt catalog, so a corrupt catalog is rejected unless `is_forced` is
-/// set.
+/// Converts the volume of a stopped broker to the format of the release `to`. If the conversion is
+/// interrupted, run it again.
+///
+/// A volume with a corrupt catalog is rejected unless `is_forced` is set, because earlier releases
+/// would not detect the corruption.
 ///
 /// # Errors
-/// See [`OpenError`]. No record is lost.
+/// See [`OpenError`]. No record is lost if the conversion fails.
 pub fn downgrade(dir: &Path, to: Release, is_forced: bool) -> Result<(), OpenError> {
     let paths = Paths::new(dir);
     std::fs::metadata(&paths.meta).map_err(io("read", &paths.meta))?;
@@ -97,7 +99,9 @@ fn remove_segments(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
     let [copy, retired] = [".previous", ".retired"].map(|suffix| suffixed(&paths.records, suffix));
     let dir = &paths.dir;
     let sync = || sync_directory(dir).map_err(io("sync", dir));
-    // Renaming the current file is the commit point.
+    // The conversion is committed when `pubsub.sqlite` is renamed to `retired`. If both `retired`
+    // and the converted copy exist, an interrupted run has already passed that point, so skip this
+    // block.
     if !(retired.exists() && copy.exists()) {
         let Some(current) = open_segmented(paths, is_forced)? else {
             return remove(&retired, &[""]);
@@ -114,8 +118,9 @@ fn remove_segments(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
         sync()?;
     }
     std::fs::remove_dir_all(&paths.segments).map_err(io("remove", &paths.segments))?;
-    // If a broker was started after an interrupted conversion, it has left an empty database here.
-    // Remove that database's auxiliary files before the rename replaces it.
+    // If a broker was started after an interrupted conversion, it has created an empty
+    // `pubsub.sqlite`. Remove that database's `-wal` and `-shm` files before the converted copy is
+    // renamed over it.
     remove(&paths.records, &["-wal", "-shm"])?;
     sync()?;
     std::fs::rename(&copy, &paths.records).map_err(io("rename", &copy))?;

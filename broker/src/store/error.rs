@@ -12,7 +12,8 @@ pub enum StoreError {
     /// the write may be acknowledged.
     #[error("sqlite failed")]
     Sqlite(#[from] rusqlite::Error),
-    /// A stored batch is corrupt, and is never served. Another replica has a copy.
+    /// A stored batch is corrupt. It is never returned to readers. It can be repaired from another
+    /// replica that has an intact copy.
     #[error("the batch at {base_offset} of {partition} is corrupt: {detail}")]
     Corrupt {
         partition: TopicPartition,
@@ -43,8 +44,8 @@ pub enum StoreError {
         /// A description of the conflict.
         detail: String,
     },
-    /// The disk stayed full for longer than the store waits. This is fatal; none of the write was
-    /// applied.
+    /// The disk remained full until the store's wait for free space timed out. This is fatal; none
+    /// of the write was applied.
     #[error("the disk is full")]
     DiskFull,
     /// The write would revoke an election promise (E2), so the state machine and the disk disagree.
@@ -60,7 +61,8 @@ pub enum StoreError {
     /// The writer thread panicked; its message is on standard error. This is fatal.
     #[error("the store's writer panicked")]
     Panicked,
-    /// The writer did not exit in time. Acknowledged writes are on disk.
+    /// The writer thread did not exit within the timeout for closing the store. All acknowledged
+    /// writes are nevertheless on disk.
     #[error("the store did not close in time")]
     Timeout,
     /// The store was closed, or its writer stopped because of an earlier error.
@@ -69,8 +71,9 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Returns whether the error is transient, so that the store may continue: the disk was full,
-    /// another program had locked the file, or another segment can be used.
+    /// Returns whether the error is transient, so that the store can keep running. That is the case
+    /// if the disk was full, if another program had locked the file, or if a corrupt segment can be
+    /// replaced with a new segment.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::DiskFull | Self::CorruptSegment(..) => true,
@@ -168,8 +171,9 @@ pub enum OpenError {
         /// The newest schema version that this release supports.
         known: usize,
     },
-    /// One of the volume's two files is missing or from another volume. If the broker started
-    /// anyway, the cluster would assume that it holds data that it does not have.
+    /// One of `meta.sqlite` and `pubsub.sqlite` is missing, or the two files come from different
+    /// volumes. The broker must not start, because the cluster would assume that it still holds
+    /// data that it has lost.
     #[error(
         "{meta} and {records} are not from the same volume: restore the missing file, or move all files \
          out of the data directory so that this broker rejoins the cluster with no data"
@@ -180,8 +184,9 @@ pub enum OpenError {
         /// `pubsub.sqlite`.
         records: PathBuf,
     },
-    /// One of the volume's two files is an older copy. If the broker started anyway, the cluster
-    /// would assume that it holds more records than it does.
+    /// The volume's files are from different points in time, because one of them was replaced with
+    /// an older copy. The broker must not start, because the cluster would assume that it holds
+    /// more records than it does.
     #[error(
         "{meta} and {records} are from different points in time: restore the most recent file, or move all \
          files out of the data directory so that this broker rejoins the cluster with no data"
@@ -192,7 +197,7 @@ pub enum OpenError {
         /// `pubsub.sqlite`.
         records: PathBuf,
     },
-    /// The linked SQLite is known to lose data.
+    /// This program was built with a version of SQLite that is known to lose data.
     #[error("SQLite {found} can lose committed records, 3.51.3 or newer is needed")]
     OldSqlite {
         /// The version of SQLite.
@@ -305,8 +310,9 @@ pub(super) fn corrupt(detail: impl Into<String>) -> rusqlite::Error {
     )
 }
 
-/// Returns whether an error indicates a corrupt file. The store's statements are fixed, so an
-/// unknown column or a value of the wrong type also indicates corruption.
+/// Returns whether an error indicates a corrupt file. An unknown column or a value of the wrong
+/// type also counts as corruption, because the store's SQL statements are hard-coded and always
+/// match an intact file.
 pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
     use rusqlite::{Error, ffi};
     match error {

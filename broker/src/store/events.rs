@@ -14,7 +14,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// A stored event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
-    /// Increases by at least one per event, and never restarts on the same volume.
+    /// The event's id. Each event has a higher id than the previous event, and ids are never reused
+    /// on the same volume.
     pub id: u64,
     /// The wall-clock time at which the event was stored, in milliseconds since 1970.
     pub at_ms: i64,
@@ -24,7 +25,7 @@ pub struct StoredEvent {
 /// A page of events, and its position in the event log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventPage {
-    /// Oldest first.
+    /// The events of this page, oldest first.
     pub events: Vec<StoredEvent>,
     /// The id of the last event examined. The next page begins after it.
     pub end: u64,
@@ -122,12 +123,12 @@ fn page(
     let mut rows = statement.query(params![i64::try_from(after).unwrap_or(i64::MAX), limit])?;
     while let Some(row) = rows.next()? {
         page.end = unsigned(row, 0)?;
-        // An event may have been stored since `newest` was queried, so update `newest`. Do that
-        // only for an event that was actually found, because `page.end` starts at `after`, which
-        // can be any value.
+        // A new event may have been stored since `page.newest` was queried, so raise `page.newest`
+        // if necessary. This is done inside the loop, where `page.end` is the id of a real event.
+        // Before the first row, `page.end` is the caller's `after`, which can be any value.
         page.newest = page.newest.max(page.end);
-        // An event from another version may have a different format. Events are only displayed, so
-        // it is safe to skip it.
+        // Skip an event that cannot be parsed, because another release may have stored it in a
+        // different format. Skipping is safe, because events are used only for display.
         if let Ok(event) = serde_json::from_str(row.get_ref(2)?.as_str().unwrap_or_default()) {
             page.events.push(StoredEvent {
                 id: page.end,
@@ -161,9 +162,11 @@ pub(super) fn keep(
     Ok(u64::try_from(newest).unwrap_or(0))
 }
 
-/// Prepares a file that replaces a lost file: makes its event ids start above all ids of the lost
-/// file, so that readers' cursors stay valid. The current time in milliseconds is high enough,
-/// because no broker has stored an event for each millisecond since 1970.
+/// Initializes the event ids in a file that replaces a lost file. The new ids must be higher than
+/// all ids of the lost file, so that readers' cursors stay valid.
+///
+/// The ids start at the current Unix time in milliseconds. That value is high enough, because a
+/// broker stores far fewer events than there have been milliseconds since 1970.
 pub(super) fn skip_lost(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "BEGIN; DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES ('event', unixepoch() * 1000); COMMIT",

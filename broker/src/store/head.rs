@@ -1,11 +1,13 @@
-//! The head: the newest batches of all partitions, appended in arrival order to one of two tables,
-//! and kept in memory.
+//! The head, which holds the newest batches of all partitions. Batches are appended in arrival
+//! order to one of two tables, and are also kept in memory.
 //!
-//! While one table is flushed to segments, the other receives new batches. SQLite empties a whole
-//! table without writing its pages, which it cannot do for a range of rows.
+//! While one table is flushed to segments, the other table receives new batches. Two tables are
+//! used because SQLite can empty a whole table without writing its pages, but cannot delete a range
+//! of rows that cheaply.
 //!
-//! A commit stores the file's [digest](super::digest) in its last new head row, where it costs no
-//! additional page. A commit without a new head row stores it in the table `volume`.
+//! Each commit stores the file's [digest](super::digest). If the commit inserts head rows, the
+//! digest goes into the last of those rows, so that no additional page has to be written. Otherwise
+//! the digest goes into the table `volume`.
 
 use super::digest;
 use super::error::corrupt;
@@ -21,7 +23,7 @@ const ROW_BYTES: u64 = 160;
 /// A batch in the head.
 #[derive(Debug)]
 pub(super) struct HeadRow {
-    /// The row id. Its lowest bit is the number of the row's table.
+    /// The row id. Its lowest bit indicates whether the row is in the table `head_0` or `head_1`.
     pub(super) id: i64,
     pub(super) row: Row,
     /// How the batch changes the state of idempotent producers; see [`super::producers`].
@@ -40,8 +42,8 @@ pub(super) struct DeadRow {
 
 impl HeadRow {
     fn new(id: i64, part: i64, row: Row, producers: Box<[u8]>) -> Self {
-        // The hash omits the data and its CRC. The CRC already detects corruption of either, and
-        // the batch can then be repaired from another replica.
+        // The hash does not cover the batch's data or its CRC. If either is corrupt, the CRC check
+        // detects it, and that single batch can be repaired from another replica.
         let numbers = [
             id,
             part,
@@ -89,12 +91,13 @@ pub(super) fn table_of(id: i64) -> usize {
     usize::from(id & 1 == 1)
 }
 
-/// The state of the two tables.
+/// The state of the head's two tables, `head_0` and `head_1`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
     /// The table that receives new batches.
     pub(super) active: usize,
-    /// An even number above all ids.
+    /// An even number that is higher than all existing row ids. The next row's id is this number
+    /// plus the index of the active table.
     pub(super) next_id: i64,
     /// The total weight (size including overhead) of each table's rows, including dead rows.
     pub(super) bytes: [u64; 2],
@@ -102,8 +105,8 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Reads both tables, and calls `found` with each row and the id of its replica. Also returns
-    /// the expected digest of the file's other tables.
+    /// Reads both head tables, and calls `found` with the replica id and the contents of each row.
+    /// Returns the head's state, and the digest that the file's other tables are expected to have.
     pub(super) fn load(
         sql: &Connection,
         mut found: impl FnMut(i64, HeadRow),
@@ -135,8 +138,10 @@ impl Head {
                     )));
                 }
 
-                // A commit stores the digest in its last new row. That digest is newer than the one
-                // in `volume` only if the row was inserted after that one was saved.
+                // Find the digest of the most recent commit. A commit stores its digest either in
+                // the table `volume` or in its last new head row. A row whose id is at least
+                // `next_id` was inserted after all digests seen so far were saved, so its digest is
+                // newer.
                 if id >= head.next_id {
                     head.next_id = (id | 1).saturating_add(1);
                     newest_digest = stored.get(14)?;
@@ -196,7 +201,8 @@ impl Head {
         HeadRow::new(id, part, row, producers)
     }
 
-    /// Inserts a row. If it `is_last` in its commit, it also stores the file's digest.
+    /// Inserts a row. If `is_last` is set, the row is the last one of its commit, and the file's
+    /// digest is stored in it.
     pub(super) fn insert(
         &mut self,
         sql: &Connection,
@@ -268,8 +274,8 @@ impl Head {
         Ok(())
     }
 
-    /// Empties the inactive table. With `overwrites`, also erases its content from the pages, at
-    /// the cost of writing them.
+    /// Empties the inactive table. If `overwrites` is set, the deleted data is also erased from the
+    /// file. That is slower, because the freed pages must be written.
     pub(super) fn clear_frozen(
         &mut self,
         sql: &Connection,
@@ -279,7 +285,8 @@ impl Head {
         self.bytes[frozen] = 0;
         self.digests[frozen] = 0;
 
-        // The setting belongs to the connection, so reset it even if the deletion fails.
+        // `secure_delete` applies to the whole connection, so turn it off again even if the
+        // deletion fails.
         sql.pragma_update(None, "secure_delete", overwrites)?;
         let cleared = sql.execute(&format!("DELETE FROM head_{frozen}"), []);
         sql.pragma_update(None, "secure_delete", false)?;

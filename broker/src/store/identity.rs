@@ -10,12 +10,12 @@ use pubsub_core::ids::{At, BrokerId, ControllerEpoch, StorageId};
 use rusqlite::{Connection, OptionalExtension};
 use uuid::Uuid;
 
-/// Reads the volume's identity, or initializes a new volume. Also returns the boot count last
-/// stored in the records file.
+/// Reads the volume's identity, or initializes a new volume. Also returns the boot count that was
+/// last stored in the records file, `pubsub.sqlite`.
 ///
-/// Both the election state and the records file store the identity and the boot count. Without
-/// that, a broker that kept its election state, but whose records file is lost or outdated, would
-/// be mistaken for a complete replica.
+/// The identity and the boot count are stored both in the election state and in the records file.
+/// Comparing the two detects a records file that is lost or outdated. Otherwise the cluster would
+/// assume that such a broker still has all its records.
 pub(super) fn identify(
     paths: &Paths,
     records: &Connection,
@@ -88,8 +88,9 @@ pub(super) fn compare(
         return Err(OpenError::Torn { meta, records });
     };
 
-    // Startup updates the records file before the election state, so after an interrupted startup
-    // the records file's count may be one ahead.
+    // Startup increments the boot count in the records file first, and then in the election state.
+    // If a startup was interrupted between the two steps, the records file's count is one higher,
+    // which is also valid.
     if known.is_some() && boot != known && boot != Some(integer(hard.boot + 1)) {
         return Err(OpenError::OtherTimes { meta, records });
     }
@@ -104,9 +105,11 @@ fn stored(records: &Connection) -> rusqlite::Result<Option<(StorageId, Option<i6
         .optional()
 }
 
-/// Stores and syncs this startup's boot count in the records file, and returns the count that the
-/// file now has. If the disk is full, keeps and returns the previous count, because a broker must
-/// be able to start without free disk space.
+/// Stores this startup's boot count in the records file, and syncs it. Returns the count that the
+/// file has afterwards.
+///
+/// If the disk is full, the file keeps its previous count, and that count is returned. This is not
+/// an error, because a broker must be able to start on a full disk.
 pub(super) fn count_start(
     paths: &Paths,
     records: &Connection,

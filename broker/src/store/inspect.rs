@@ -1,8 +1,9 @@
-//! Reading all files of a data directory, whether or not a broker is running on it.
+//! Reads the files of a data directory for inspection, whether or not a broker is running on it.
 //!
-//! The replicas and the head are read once, so records that arrive later are not shown. Queries run
-//! on views that have the same names and columns as the views in the files. The SQL functions
-//! behind them load one chunk of a log at a time.
+//! The list of replicas and the newest batches (the head) are read once, so records that arrive
+//! later are not shown. Queries run on in-memory SQL views, which have the same names and columns
+//! as the views in the files. The in-memory views call SQL functions that load one chunk of a log
+//! at a time.
 
 mod files;
 
@@ -91,10 +92,10 @@ pub struct Inspector {
 struct Source {
     shared: Shared,
     sql: Connection,
-    /// Each replica with its topic's name, in the order of the views.
+    /// Each replica with its topic's name, in the order in which the SQL views list the replicas.
     replicas: Vec<(String, TopicPartition)>,
-    /// The partition and offset range of each chunk. A batch belongs to the chunk in which it
-    /// begins.
+    /// The partition and offset range of each chunk. A chunk is a part of a log that is loaded into
+    /// memory at once. A batch belongs to the chunk that contains its first offset.
     chunks: Vec<(TopicPartition, Range<Offset>)>,
     /// The offsets of open and aborted transactions' records, ascending.
     uncommitted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
@@ -185,7 +186,8 @@ impl Inspector {
         lock(&self.source).skips_corrupt = true;
     }
 
-    /// Returns whether a query has left out a corrupt batch. [`Inspector::verify`] names them.
+    /// Returns whether a query has skipped a corrupt batch. Use [`Inspector::verify`] to list the
+    /// corrupt batches.
     pub fn has_skipped(&self) -> bool {
         lock(&self.source).has_skipped
     }
@@ -296,8 +298,8 @@ impl Source {
         Ok(())
     }
 
-    /// Returns the next batches, or none at the end. Skips batches that a running broker has
-    /// deleted since the directory was opened.
+    /// Returns the next batches in the range `wanted`, or an empty list at the end of the range.
+    /// Skips batches that a running broker has deleted since the directory was opened.
     fn read(
         &self,
         partition: TopicPartition,
@@ -392,7 +394,8 @@ impl Source {
         Ok(next.unwrap_or_else(|| log.head_start()).max(at + 1))
     }
 
-    /// Returns a row's records as plain batches; `None` if its key was not given.
+    /// Decrypts and decompresses a row, and returns its records as batches. Returns `None` if the
+    /// row is encrypted with a storage key that was not provided.
     fn open(&self, partition: TopicPartition, row: &Row) -> Result<Option<Vec<Batch>>, StoreError> {
         if !self.shared.sealer.can_open(row.seal) {
             return Ok(None);
@@ -546,8 +549,8 @@ fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Rang
     ranges
 }
 
-/// Divides the offsets below `end` into ranges of about [`CHUNK_BYTES`], given the sizes of
-/// consecutive pieces.
+/// Divides the offsets below `end` into ranges that each hold about [`CHUNK_BYTES`] of data.
+/// `pieces` lists consecutive offset ranges of the log with their sizes in bytes.
 fn chunks(end: Offset, pieces: impl Iterator<Item = (Range<Offset>, u64)>) -> Vec<Range<Offset>> {
     let mut bounds = vec![0];
     let mut pending = 0;

@@ -1,9 +1,9 @@
-//! The key index of compacted topics: for each replica, the offset of the newest record of each
-//! key.
+//! The key index of compacted topics. For each replica, it maps each key to the offset of the key's
+//! newest record.
 //!
-//! The index is derived from the logs, outside their commit path. New entries collect in memory,
-//! and one background task saves them in sorted order. Both that task and lookups read the
-//! unindexed tail of the log, so a lookup never waits for the task.
+//! The index is built by reading the logs, and is not updated as part of a commit. New entries
+//! collect in memory, and one background task saves them in sorted order. A lookup indexes any
+//! remaining records at the end of the log itself, so it never has to wait for the background task.
 
 mod file;
 mod upkeep;
@@ -23,11 +23,12 @@ use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
 
-/// Identifies the file's format and the key of its hashes. Changing it makes brokers rebuild their
-/// indexes.
+/// Identifies the format of the index file. This value is hashed with the index's secret key to
+/// form the file's check value, so changing it makes brokers rebuild their indexes.
 const FORMAT: &[u8] = b"key index 2";
-/// An index that lags behind its log by at most this many offsets may use twice the usual memory
-/// for unsaved entries. An index that lags more, such as one being rebuilt, may not.
+/// If an index is at most this many offsets behind its log, it may add entries until the unsaved
+/// entries use twice the usual memory limit. An index that is further behind, such as an index that
+/// is being rebuilt, must stop at the usual limit.
 const NEAR_OFFSETS: u64 = 10_000;
 
 /// The indexes of one volume.
@@ -43,7 +44,8 @@ struct State {
     last_id: i64,
     /// The number of entries in memory, across all logs.
     unsaved: usize,
-    /// The ids of discarded logs, whose entries may still be in the file.
+    /// The ids of discarded replica indexes, whose entries may still have to be deleted from the
+    /// file.
     discarded: Vec<i64>,
 }
 
@@ -51,10 +53,12 @@ struct State {
 #[derive(Default)]
 struct Log {
     mark: Mark,
-    /// The progress up to which the entries in the file are complete; `None` if the file has none.
+    /// The position in the log up to which all entries have been saved to the file. `None` if
+    /// nothing of this index has been saved yet.
     saved: Option<Progress>,
     unsaved: BTreeMap<Hash, Entry>,
-    /// The store's count of truncations when the index was last compared with the log.
+    /// The value of the store's truncation counter when this index was last verified against the
+    /// log. If the counter has changed since, the index must be verified again.
     verified: Option<u64>,
     /// Compaction has removed the tombstones below this offset, and the file still has their
     /// entries.
@@ -68,15 +72,18 @@ struct Log {
 pub(super) struct Mark {
     /// The index's id. An index that is rebuilt gets a new id.
     pub(super) id: i64,
-    /// The store's id of the log.
+    /// The id that the store uses for the replica's log. It changes if the log is deleted and
+    /// recreated.
     pub(super) part: i64,
     pub(super) progress: Progress,
-    /// How many compactions have begun.
+    /// The number of compactions of this log that have begun. A lookup compares the values before
+    /// and after its search to detect a concurrent compaction.
     pub(super) compactions: u64,
 }
 
 impl KeyIndex {
-    /// Opens the file if there is one. A file that cannot be used is deleted. Blocks.
+    /// Opens the index file, if it exists. A file that cannot be used is deleted. This call blocks
+    /// the thread on disk access.
     pub(super) fn open(paths: &Paths, storage_id: StorageId, key: Option<&StorageKey>) -> Self {
         let hasher = index_hasher(key, storage_id);
         let (file, saved) = IndexFile::open(paths.key_index.clone(), hash(&hasher, &[FORMAT]));
@@ -138,8 +145,9 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the state of a replica's index, and whether it was verified at the given truncation
-    /// count. Creates an index if this log has none.
+    /// Returns the state of a replica's index, and creates the index if the log has none. Also
+    /// returns whether the index is known to match the log. That is the case if the index was last
+    /// verified when the store's truncation counter had the value `truncations`.
     pub(super) async fn begin(
         &self,
         partition: TopicPartition,
@@ -206,7 +214,9 @@ impl KeyIndex {
         self.state.lock().await.unsaved < most
     }
 
-    /// Indexes the batches that follow `from`, unless another caller has done so meanwhile. Blocks.
+    /// Adds `batches` to a replica's index. `from` is the state of the index that the batches
+    /// continue from. Does nothing if another caller has advanced the index in the meantime. This
+    /// call blocks the thread.
     pub(super) fn add(
         &self,
         partition: TopicPartition,
@@ -254,8 +264,8 @@ impl KeyIndex {
         key: &[u8],
     ) -> Result<Option<Entry>, StoreError> {
         let hash = self.hash(partition.topic, key);
-        // Check memory first. Entries move from memory to the file, so the opposite order could
-        // miss one.
+        // Check the entries in memory before the file. A concurrent save moves entries from memory
+        // to the file, so checking in the opposite order could miss an entry.
         let (unsaved, has_saved) = match self.state.lock().await.log(partition, id) {
             Some(log) => (log.unsaved.get(&hash).copied(), log.saved.is_some()),
             None => (None, false),

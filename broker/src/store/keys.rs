@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, HashMap};
 /// The key id reported for batches that are not encrypted.
 const NO_KEY: &str = "none";
 
-/// Returns the stored bytes under each key id. A segment counts in full toward each key that
-/// encrypts any of its batches.
+/// Returns the number of stored bytes for each storage key, by key id. If a segment has batches
+/// that are encrypted with different keys, its whole size is counted for each of those keys.
 pub(super) fn bytes_by_key(
     shared: &Shared,
     sql: &Connection,
 ) -> Result<BTreeMap<String, u64>, StoreError> {
-    // Count the head first. Batches move from the head to segments, so the opposite order could
-    // miss some.
+    // Count the batches in the head before those in segments. A concurrent flush moves batches from
+    // the head to segments, so counting in the opposite order could miss some batches.
     let mut in_head = HashMap::<i64, u64>::new();
     for stored in shared.logs().values().flat_map(|log| &log.rows) {
         *in_head
@@ -42,9 +42,10 @@ pub(super) fn bytes_by_key(
     Ok(bytes)
 }
 
-/// Counts the batches in all logs that are encrypted with the key numbered `seal`, or unencrypted
-/// if it is `None`. Stops at `limit`. Reads the row headers of the segments that have held such
-/// batches.
+/// Counts the batches in all logs that are encrypted with the storage key whose number is `seal`.
+/// If `seal` is `None`, counts the unencrypted batches. Stops counting at `limit`.
+///
+/// This reads the batch headers in every segment that has ever held such a batch.
 pub(super) fn count_batches(
     shared: &Shared,
     sql: &Connection,

@@ -49,7 +49,8 @@ impl SealedWrite {
         self.rows.iter().map(|(row, _)| row.bytes).sum()
     }
 
-    /// Applies the write. `is_direct` means that its batches will not stay in the head.
+    /// Applies the write. `is_direct` is set if the write's batches go directly into a segment
+    /// instead of being stored in the head.
     ///
     /// # Errors
     /// [`StoreError::Misfit`] if the write conflicts with the stored log, or an SQLite error. The
@@ -148,8 +149,9 @@ impl SealedWrite {
             ..draft.part
         };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start, part.verified);
-        // Forgotten producers are normally recorded in a batch's head row. A write without batches
-        // has no such row, so it must update the table directly.
+        // `write.forgotten` lists state of idempotent producers that must be discarded. That change
+        // is normally stored together with one of the write's batches in the head. A write without
+        // batches must update the table `producer_batch` directly instead.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
         let removes = write.truncate_to.is_some() || forgets || !write.resolved.is_empty();
         if before.map(essentials) != Some(essentials(draft.part)) || removes {
@@ -229,8 +231,8 @@ fn new_log<'a>(
     draft
 }
 
-/// Deletes a replica, except for its batches. They become unreachable for readers, and are removed
-/// in the background.
+/// Deletes a replica's metadata. The replica's batches become unreachable for readers immediately,
+/// and are deleted later in the background.
 fn drop_log(sql: &Connection, part: i64) -> rusqlite::Result<()> {
     let statements = [
         "DELETE FROM part WHERE id = ?1",
@@ -292,9 +294,10 @@ fn truncate(
             match transaction.shared.segments.split(partition, first, end) {
                 Ok(Some([left, _])) => left,
                 Ok(None) => return inside(),
-                // The extent cannot be measured, so estimate its size and report the corruption. An
-                // error here would make the process exit after every startup, before the batches
-                // could be repaired.
+                // The segment is corrupt, so the size of the remaining extent cannot be measured.
+                // Estimate the size, and record the corruption for repair. Returning an error would
+                // make the process exit. The same truncation would then fail after every restart,
+                // before the batches could be repaired.
                 Err(StoreError::Corrupt { .. }) => {
                     transaction.shared.corruption.add(partition, end - 1);
                     first.estimated(first.start..end)

@@ -12,14 +12,15 @@ use tokio::time::Instant;
 
 /// Maximum number of stored bytes that one step indexes.
 const STEP_BYTES: usize = 1 << 20;
-/// Maximum number of offsets that one step indexes. The byte limit is not enough, because
-/// compressed batches can hold any number of keys within it.
+/// The maximum number of offsets that one indexing step covers. `STEP_BYTES` alone is not enough,
+/// because a small compressed batch can contain a very large number of keys.
 const STEP_OFFSETS: u64 = 1 << 15;
 
 /// The reason why a replica's index cannot serve a lookup now.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IndexError {
-    /// The index ran out of time or memory, and still lags by this many offsets.
+    /// Indexing reached its time limit or memory limit. The value is the number of offsets that are
+    /// not indexed yet.
     #[error("is being built, and has about {0} records left to read")]
     Behind(u64),
     /// The log was replaced or truncated, or the index was unusable.
@@ -35,14 +36,14 @@ impl Store {
         &self.key_index
     }
 
-    /// Indexes all records that are committed now. Always runs one step, but starts no further step
-    /// after `until`.
+    /// Indexes all records that are currently committed. Indexing proceeds in steps. At least one
+    /// step always runs, but no further step starts after the deadline `until`.
     ///
     /// # Errors
-    /// See [`IndexError`]. The progress is kept.
+    /// See [`IndexError`]. The progress made before the error is kept.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn update_key_index(
         &self,
         partition: TopicPartition,
@@ -52,13 +53,14 @@ impl Store {
         self.catch_up(partition, views, until).await.map(drop)
     }
 
-    /// Returns a key's newest committed record in a replica, as of this call or later.
+    /// Returns the location of a key's newest committed record in a replica. The result reflects at
+    /// least all records that were committed before this call.
     ///
     /// # Errors
     /// See [`IndexError`].
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn find_key(
         &self,
         partition: TopicPartition,
@@ -88,8 +90,9 @@ impl Store {
                 .mark(partition, before.id)
                 .await
                 .ok_or(IndexError::Outdated)?;
-            // A compaction that began in the meantime may have removed the record in favor of a
-            // newer one that is not indexed yet.
+            // Trust the result only if no compaction began during the lookup. A compaction could
+            // have removed the indexed record because the key has a newer record that is not
+            // indexed yet.
             if after.compactions == before.compactions {
                 return Ok(found);
             }
@@ -99,8 +102,8 @@ impl Store {
         }
     }
 
-    /// Indexes the replica's log up to the end of its current view. Returns the state that the
-    /// index had before the view was read, or `None` if the log has no records.
+    /// Indexes the replica's log up to its current high watermark. Returns the state that the index
+    /// had before this indexing began, or `None` if the log has no records.
     async fn catch_up(
         &self,
         partition: TopicPartition,
@@ -131,8 +134,9 @@ impl Store {
         Ok(Some(first))
     }
 
-    /// Returns the log's id and the truncation count. One of them changes whenever offsets are
-    /// reused. Returns `None` during a truncation.
+    /// Returns the log's id and the store's truncation counter. If existing offsets are reused for
+    /// different records, at least one of the two values changes. Returns `None` while a truncation
+    /// is in progress.
     fn history(&self, partition: TopicPartition) -> Option<(i64, u64)> {
         let truncations = self.shared.truncations.load(Ordering::SeqCst);
         Some((self.shared.part(partition)?.id, truncations))
@@ -174,8 +178,8 @@ impl Store {
         history: (i64, u64),
     ) -> Result<(), IndexError> {
         let _turn = self.background_turn().await;
-        // Other callers may have indexed the same records, or used up the memory, while this caller
-        // waited.
+        // Read the index's state again. While this caller waited for its turn, other callers may
+        // have indexed the same records or reached the memory limit.
         let mark = self
             .key_index
             .mark(partition, id)
@@ -202,8 +206,8 @@ impl Store {
         Ok(added.await.unwrap_or(Err(StoreError::Closed))?)
     }
 
-    /// Reads the record of an entry, and compares its key. Returns `None` if the record was
-    /// deleted.
+    /// Reads the record at `offset`, to which an index entry points, and checks that the record has
+    /// the expected key. Returns `None` if the record was deleted.
     async fn locate(
         &self,
         partition: TopicPartition,

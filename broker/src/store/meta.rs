@@ -1,9 +1,11 @@
-//! `meta.sqlite`: the broker's election state (its promises) and recent cluster events. It is a
-//! separate file, so that a promise never queues behind records. Invariant E2: a promise is synced
-//! before any message reports it, and is never revoked.
+//! The file `meta.sqlite`, which holds the broker's election state and recent cluster events. The
+//! election state includes the promises (votes) that the broker has given in controller elections.
+//! The file is separate from the records, so that storing a promise never waits for record writes.
 //!
-//! SQLite silently drops the end of a corrupt write-ahead log, so the election state is also
-//! written to `meta-copy.sqlite`.
+//! Invariant E2: a promise is synced before any message reports it, and is never revoked.
+//!
+//! The election state is also written to `meta-copy.sqlite`, because SQLite silently drops the end
+//! of a corrupt write-ahead log.
 
 mod copies;
 mod file;
@@ -20,14 +22,15 @@ use std::sync::Arc;
 
 /// A broker's durable election state. The control task is its only owner.
 pub struct MetaStore {
-    /// The two copies. Only the first holds events.
+    /// The two copies of the election state: `meta.sqlite` and `meta-copy.sqlite`. Events are
+    /// stored only in the first file.
     files: [MetaFile; 2],
     paths: Paths,
     stored: State,
     /// Whether a fatal error occurred. The process then exits, and leaves the files untouched.
     failed: bool,
-    /// Whether the disk was found full. The remaining space is then reserved for the election
-    /// state.
+    /// Whether a write has failed because the disk was full. While this is set, events are not
+    /// stored, so that the remaining space is kept for the election state.
     short: bool,
     _lock: Arc<VolumeLock>,
 }
@@ -41,9 +44,11 @@ impl std::fmt::Debug for MetaStore {
 }
 
 impl MetaStore {
-    /// Takes ownership of both copies of the election state. `hard` is the newer of their states,
-    /// or the initial state of a new volume. Increments `hard.boot` and syncs it together with
-    /// `counted`, which is the boot count in the records file.
+    /// Creates the store from both copies of the election state, and records this startup by
+    /// incrementing and syncing `hard.boot`.
+    ///
+    /// `hard` is the newer of the two stored states, or the initial state of a new volume.
+    /// `counted` is the boot count in `pubsub.sqlite`, and is synced together with `hard`.
     pub(super) fn start(
         copies: Copies,
         paths: Paths,
@@ -79,12 +84,13 @@ impl MetaStore {
         &self.stored.hard
     }
 
-    /// Writes the changes since the last call, and syncs them before returning. Blocks for about
-    /// one sync.
+    /// Writes the parts of `hard` that have changed since the last call, and syncs them before
+    /// returning. Blocks the thread for about the duration of one sync.
     ///
     /// # Errors
-    /// Every error is fatal: the process must stop, and must not report any part of `hard`.
-    /// [`StoreError::Regress`] means that `hard` would revoke a promise; nothing was written.
+    /// Every error is fatal. The process must stop, and must not send any message that depends on
+    /// `hard`. [`StoreError::Regress`] means that `hard` would revoke an election promise; nothing
+    /// was written.
     pub fn persist(&mut self, hard: &Hard) -> Result<(), StoreError> {
         check_forward(self.hard(), hard)?;
         let place = |hard: &Hard| hard.accepted.as_ref().map(|image| (image.at, image.hash));
@@ -104,7 +110,8 @@ impl MetaStore {
         self.keep_log_short()
     }
 
-    /// Recreates the ballast file once there is disk space for it again.
+    /// Recreates the ballast file if it was deleted and there is disk space again. The ballast file
+    /// reserves space that can be freed when the disk is full.
     pub fn room_again(&mut self) {
         if self.short {
             lay_ballast(&self.paths);
@@ -131,7 +138,8 @@ impl MetaStore {
         let connection = &mut self.files[0].connection;
         connection.execute_batch("PRAGMA synchronous=NORMAL")?;
         let kept = super::events::keep(connection, at_ms, &texts);
-        // Restore this even after a failure, because promises must be synced.
+        // Restore full syncing even if storing the events failed, because this connection also
+        // writes the election state, which must always be synced.
         connection.execute_batch("PRAGMA synchronous=FULL")?;
         let newest = self.watched(kept.map_err(StoreError::from))?;
         self.keep_log_short()?;
@@ -147,11 +155,12 @@ impl MetaStore {
             .expect("a pragma");
     }
 
-    /// Writes both copies. If the disk is full, retries after restarting the write-ahead log, and
-    /// again after deleting the ballast file.
+    /// Writes both copies of the election state. If the disk is full, restarts the write-ahead log
+    /// and retries. If that also fails, deletes the ballast file (a file that only reserves disk
+    /// space) and retries once more.
     ///
-    /// Retrying after a full disk is safe, because that error occurs before the sync, so nothing
-    /// was written. A failed sync is never retried.
+    /// Retrying after a disk-full error is safe, because that error occurs before the sync, so
+    /// nothing was written. A failed sync is never retried.
     fn write(&mut self, state: &State) -> Result<(), StoreError> {
         let no_room = |written: &Result<(), StoreError>| matches!(written, Err(StoreError::Sqlite(error)) if is_full(error));
         let mut written = self.write_concurrently(state);
@@ -172,8 +181,8 @@ impl MetaStore {
         self.watched(written)
     }
 
-    /// Writes both copies concurrently. Elections wait for this, so it should take only as long as
-    /// one sync.
+    /// Writes both copies of the election state concurrently. Elections wait for this write, and
+    /// running the two syncs in parallel takes only about as long as one sync.
     fn write_concurrently(&mut self, state: &State) -> Result<(), StoreError> {
         let [first, second] = &mut self.files;
         std::thread::scope(|scope| {
@@ -183,8 +192,9 @@ impl MetaStore {
                 .map_err(|error| io_error(&error))?;
             let written = first.write(state);
             match copying.join().unwrap_or(Err(StoreError::Panicked)) {
-                // Return the copy's fatal error first. If a full-disk error from the first file
-                // masked it, the failed sync would be retried.
+                // A fatal error from the second file takes precedence over any error from the first
+                // file. Otherwise a disk-full error from the first file could hide a failed sync of
+                // the second file, and the caller would retry that sync.
                 Err(error) if !error.is_passing() => Err(error),
                 copied => written.and(copied),
             }
@@ -229,7 +239,8 @@ impl Drop for MetaStore {
                 .iter()
                 .try_for_each(|file| checkpoint::finish(&file.connection).map(drop))
         {
-            // The next startup recovers the election state from the log.
+            // Logging the error is enough, because the next startup recovers the election state
+            // from the write-ahead log.
             tracing::error!(%error, "the write-ahead log of the election state could not be checkpointed");
         }
     }
@@ -258,12 +269,13 @@ fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
         ));
     }
     let place = |hard: &Hard| hard.accepted.as_ref().map(|image| image.at);
-    // A voter that promised an epoch to a losing candidate transfers the promise to the winner when
-    // the winner contacts it. An epoch has only one winner, so the promise is final once an image
-    // of this epoch has been accepted.
+    // Within one epoch, a vote may change in one case: a broker that voted for a losing candidate
+    // transfers its vote to the winner when the winner contacts it. An epoch has only one winner,
+    // so the vote can no longer change once this broker has accepted metadata from that epoch.
     let settled = new.voted_for.is_none() || place(old).is_some_and(|at| at.epoch == old.epoch);
     let same = match (old.voted_for, new.voted_for) {
-        // The candidate's storage id was not yet recorded when this promise was made.
+        // The old vote was stored without the candidate's storage id, so compare only the broker
+        // ids.
         (Some(old), Some(new)) if old.storage_id.0.is_nil() => old.id == new.id,
         (old, new) => old.is_none() || old == new,
     };

@@ -23,8 +23,8 @@ pub(super) fn write(
     let mut forget = connection.prepare_cached("DELETE FROM topic WHERE id = ?1")?;
     let mut put = connection
         .prepare_cached("INSERT OR REPLACE INTO topic(id, sha256, entry) VALUES (?1, ?2, ?3)")?;
-    // Walk both sorted maps side by side. With many topics, looking up each one would be most of
-    // the work.
+    // Iterate over the old and new topics in parallel, since both maps are sorted by id. With many
+    // topics, a separate map lookup for each topic would dominate the cost of this function.
     let mut known = before
         .map(|image| image.topics.iter())
         .into_iter()
@@ -55,7 +55,8 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Converts an image that is still stored as a single text to one row per topic.
+/// Converts an image from the older format, in which the whole image is stored in a single row, to
+/// the format with one row per topic.
 pub(super) fn split(connection: &Connection, image: &Image) -> Result<(), StoreError> {
     let whole = connection
         .query_row("SELECT topics IS NULL FROM accepted", [], |row| row.get(0))

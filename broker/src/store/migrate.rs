@@ -1,9 +1,10 @@
-//! Migration from the schemas without segments. The old file becomes a segment, so no record is
-//! copied and no space is needed.
+//! Migrates a volume from the older schemas, which have no segment files. The old `pubsub.sqlite`
+//! becomes a segment, so no records are copied and almost no extra disk space is needed.
 //!
-//! A new `pubsub.sqlite` is built beside the old one, and two renames put both in place. A crash
-//! before the first rename leaves the old file unchanged. After a crash between the renames, the
-//! next startup performs the second one.
+//! A new `pubsub.sqlite` is first built under a temporary name. The old file is then renamed to
+//! become a segment, and the new file is renamed to `pubsub.sqlite`. A crash before the first
+//! rename leaves the old file unchanged. After a crash between the two renames, the next startup
+//! performs the second rename.
 
 use super::catalog::PLAINTEXT;
 use super::error::OpenError;
@@ -13,9 +14,11 @@ use super::{checkpoint, schema};
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 
-/// Fills the new file from the old one. In the old file, a batch's id is its replica's number
-/// shifted left by 40 bits, plus its base offset. A replica's row in the old file may not reflect
-/// its newest batches.
+/// The SQL that fills the new `pubsub.sqlite` from the old file.
+///
+/// In the old file, a batch's id is `(replica id << 40) + base offset`. The old table `part` may
+/// not reflect a replica's newest batches, so log ends and sizes are also derived from the table
+/// `batch`.
 const COPY: &str = "
 INSERT INTO volume(one, storage_id, boot) SELECT one, storage_id, boot FROM old.volume;
 INSERT INTO epoch SELECT * FROM old.epoch;
@@ -71,7 +74,8 @@ pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, 
         ),
         _ => OpenError::sqlite(&paths.records, source),
     })?;
-    // Leftovers of an earlier attempt, and of an earlier release's vacuum.
+    // Remove temporary files left by an interrupted migration, or by a vacuum that an earlier
+    // release ran.
     remove(
         &paths.records,
         &[

@@ -14,10 +14,10 @@ use pubsub_core::limits::STORE_READERS;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Locks the volume for this process, initializes it if it is new, and verifies it. Then increments
-/// and syncs `boot`. Blocks.
+/// Opens a volume: locks it for this process, initializes it if it is new, and verifies it. Then
+/// increments and syncs the boot count. This call blocks the thread on disk access.
 ///
-/// The lock is held until [`MetaStore`] is dropped and the writer has exited.
+/// The lock is held until [`MetaStore`] is dropped and the writer thread has exited.
 ///
 /// # Errors
 /// See [`OpenError`]. Each message describes the remedy.
@@ -30,8 +30,9 @@ pub(super) fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, 
     let paths = Paths::new(&config.dir);
     let lock = Arc::new(volume::take(&paths)?);
     match open_locked(&config, tuning, Arc::clone(&lock)) {
-        // If the disk is full, delete the ballast file and retry. A migration needs a little disk
-        // space, and the broker cannot free any until it has started.
+        // If the disk is full, delete the ballast file, which exists only to reserve disk space,
+        // and retry. A migration needs a little disk space, and the broker cannot free space by
+        // deleting records until it has started.
         Err(OpenError::Sqlite { source, .. })
             if error::is_full(&source) && volume::drop_ballast(&paths) =>
         {
@@ -52,8 +53,9 @@ fn open_locked(
     let mut records = schema::open_writer(&paths.records, &schema::RECORDS)?;
     let meta = meta::Copies::open(&paths)?;
     let (hard, counted) = identity::identify(&paths, &records, &meta, config.broker_id)?;
-    // SQLite ignores a failure to sync the directory of a new write-ahead log. Without that sync, a
-    // checkpoint could leave the file torn.
+    // Sync the directory explicitly. SQLite also syncs it after creating a write-ahead log, but
+    // ignores a failure of that sync. If the log's directory entry were not durable, a crash during
+    // a checkpoint could leave the database file partly written.
     let sync_directory =
         || volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir));
     sync_directory()?;
@@ -76,8 +78,9 @@ fn open_locked(
         .map_err(|source| OpenError::sqlite(&paths.records, source))?;
     let shared = Arc::new(shared);
     let readers = Readers::open(Arc::clone(&shared))?;
-    // Fall back to an old storage key. Without a current one, existing records stay encrypted with
-    // an old one, so the index must still keep their record keys secret.
+    // Choose the storage key with which the key index hashes record keys. If no current storage key
+    // is configured, use an old storage key. Existing records are still encrypted with the old key,
+    // so the index must not reveal their record keys.
     let index_key = config.key.as_ref().or(config.keys_old.first());
     let key_index = Arc::new(KeyIndex::open(&paths, hard.storage_id, index_key));
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;

@@ -1,4 +1,4 @@
-//! Runs the startup checks without changing any file.
+//! Runs the integrity checks that a broker runs at startup, but without changing any file.
 
 use crate::store::volume::Paths;
 use crate::store::{OpenError, catalog, identity, key_index, meta, recover, schema};
@@ -37,7 +37,8 @@ fn verify_segments_are_known(paths: &Paths, records: &Connection) -> Result<(), 
         files.remove(&entry.id);
     }
 
-    // A running broker may have deleted a segment in the meantime.
+    // Report a segment file that the catalog does not list, but only if the file still exists. A
+    // running broker may have deleted the segment since the directory was listed.
     match files
         .into_iter()
         .map(|id| paths.segment(id))

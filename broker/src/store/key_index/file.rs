@@ -1,5 +1,6 @@
-//! `key-index.sqlite`. The file exists only while there is something to save. A crash may lose its
-//! last transactions, which are then rebuilt from the logs.
+//! The file `key-index.sqlite`, which stores the key index. The file exists only while there is an
+//! index to store. A crash may lose the file's last transactions, in which case the missing entries
+//! are rebuilt from the logs.
 
 use crate::store::digest::{self, Tables};
 use crate::store::error::{OpenError, StoreError, corrupt, io_error, is_passing};
@@ -61,13 +62,14 @@ pub(super) struct IndexFile {
     writer: Slot,
     reader: Slot,
     is_broken: AtomicBool,
-    /// Set once the file found at startup has been read in full. Startup does not wait for that,
-    /// but lookups do.
+    /// Set once the file that existed at startup has been read and verified completely. Startup
+    /// does not wait for this verification, but lookups do.
     verified: OnceCell<()>,
 }
 
 impl IndexFile {
-    /// Returns the file with its logs, in the order of their ids. Blocks.
+    /// Opens the index file. Also returns the replica indexes that it contains, ordered by id. This
+    /// call blocks the thread on disk access.
     pub(super) fn open(path: PathBuf, check: Hash) -> (Self, Vec<SavedLog>) {
         let loaded = path.exists().then(|| load(&path, check));
         let is_broken = matches!(loaded, Some(Err(_)));
@@ -229,8 +231,9 @@ impl IndexFile {
 
     /// Deletes a log with its entries.
     pub(super) async fn remove(&self, id: i64) -> Result<(), StoreError> {
-        // First assign the log to the replica id -1, which no replica has. If the broker restarts
-        // during the removal, it then discards the log again.
+        // The removal takes several transactions. First set the log's replica id to -1, which no
+        // replica has. If the broker restarts in the middle of the removal, the half-deleted index
+        // then matches no replica and is discarded again.
         self.write(move |sql| sql.execute("UPDATE log SET part = -1 WHERE id = ?1", [id]))
             .await?;
         self.sweep(id, Offset::MAX, 0).await?;
@@ -337,8 +340,11 @@ fn stored_digest(sql: &Connection) -> rusqlite::Result<i64> {
     sql.query_row("SELECT digest FROM identity", [], |row| row.get(0))
 }
 
-/// Looks up an entry. If a corrupt key misdirects the B-tree search, the search ends next to that
-/// key. A miss is therefore trusted only if the rows on both sides are intact.
+/// Looks up an entry, and verifies the checksums of the rows next to the search position.
+///
+/// A corrupt key can misdirect SQLite's B-tree search, so that an existing entry is not found. Such
+/// a search ends next to the corrupt key. A result of "not found" is therefore trusted only if the
+/// rows on both sides of the search position are intact.
 fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>> {
     const NEIGHBORS: [&str; 2] = [
         "SELECT * FROM entry WHERE (log, hash) >= (?1, ?2) ORDER BY log, hash LIMIT 1",
@@ -364,8 +370,8 @@ fn delete(path: &Path) -> rusqlite::Result<()> {
     remove(path, SQLITE_FILES).map_err(|error| io_error(&std::io::Error::other(error)))
 }
 
-/// Sweeps a limited number of entries starting at the hash `from`, and returns the hash at which to
-/// continue.
+/// Examines up to `SWEEP_ENTRIES` entries, starting at the hash `from`, and deletes those that
+/// refer to deleted records. Returns the hash at which to continue, or `None` if no entries remain.
 fn sweep_from(
     sql: &Connection,
     id: i64,

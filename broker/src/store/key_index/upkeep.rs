@@ -11,8 +11,9 @@ use pubsub_core::lookup::Progress;
 /// Maximum number of entries per transaction. Each entry can change a different page, so this keeps
 /// the write-ahead log at about 16 MiB.
 const SAVE_ENTRIES: usize = 4_096;
-/// A sweep reads all entries, so it is delayed until more than `1 / SWEEP_FRACTION` of the indexed
-/// offsets are below the log start.
+/// Controls how often the entries of deleted records are removed from an index. Removing them
+/// requires reading all entries, so it is delayed until more than `1 / SWEEP_FRACTION` of the
+/// indexed offsets are below the log start.
 const SWEEP_FRACTION: u64 = 4;
 
 impl KeyIndex {
@@ -24,7 +25,8 @@ impl KeyIndex {
         &self,
         is_wanted: impl Fn(TopicPartition) -> bool,
     ) -> Result<(), StoreError> {
-        // The error is ignored, because `IndexFile` records it.
+        // The error can be ignored here. `IndexFile` remembers a failed verification, and
+        // `is_broken` reports it below.
         let _ = self.file.await_verified().await;
         let is_broken = self.file.is_broken();
         let (is_empty, discarded) = {
@@ -50,11 +52,11 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Saves all entries if they have reached their memory limit, and returns whether it saved
-    /// them.
+    /// If the unsaved entries have reached their memory limit, saves all of them to the file.
+    /// Returns whether they were saved.
     ///
     /// # Errors
-    /// As [`KeyIndex::save_all`].
+    /// See [`KeyIndex::save_all`].
     pub(crate) async fn make_room(&self) -> Result<bool, StoreError> {
         let is_full = self.state.lock().await.unsaved >= KEY_INDEX_UNSAVED_MAX;
         if is_full {
@@ -75,8 +77,8 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Saves a new index, and removes the entries of records that retention, a purge or compaction
-    /// has deleted.
+    /// Saves a replica's index if it has never been saved. Also removes the entries of records that
+    /// were deleted by retention, a purge or compaction.
     ///
     /// # Errors
     /// An SQLite error; the next call resumes the work.
@@ -133,9 +135,12 @@ impl KeyIndex {
             part: mark.part,
             progress,
         };
-        // Until the last transaction, store the old progress, so that a restart indexes these
-        // records again. Store the new `last` right away, so that a restart checks that the log
-        // still has the records of the entries written so far.
+        // The entries may be saved in several transactions. All transactions except the last store
+        // the old progress, so that after a crash these records are indexed again.
+        //
+        // Only the field `last`, which identifies the newest indexed record, gets its new value
+        // immediately. A restart uses that field to check that the log still contains the records
+        // of the entries saved so far.
         let partial = Progress {
             last: mark.progress.last,
             ..saved

@@ -11,10 +11,11 @@ use std::path::Path;
 pub(in crate::store) struct Copies([Result<MetaFile, OpenError>; 2]);
 
 impl Copies {
-    /// Opens both copies.
+    /// Opens both copies of the election state.
     ///
     /// # Errors
-    /// The error of either copy, unless that copy is corrupt and the other one can replace it.
+    /// Fails if either copy cannot be opened. The exception is a corrupt copy, which is tolerated
+    /// if the other copy has an intact state that can replace it.
     pub(in crate::store) fn open(paths: &Paths) -> Result<Self, OpenError> {
         let open = |path| match MetaFile::open(path) {
             Err(error) if !error.is_corruption() => Err(error),
@@ -35,11 +36,13 @@ impl Copies {
             .filter_map(|file| file.state.as_ref())
     }
 
-    /// Returns the newer state, preferring one that belongs to `volume`, and the boot count that
-    /// `pubsub.sqlite` had when that state was written.
+    /// Returns the newer of the two stored election states. A state that belongs to `volume` is
+    /// preferred over a state that does not. Also returns the boot count that `pubsub.sqlite` had
+    /// when that state was written.
     ///
-    /// Earlier releases update only `meta.sqlite`, but they also increment its boot count. A second
-    /// copy that they left unchanged is therefore recognized as the older one.
+    /// Earlier releases update only `meta.sqlite`, and leave `meta-copy.sqlite` unchanged. They
+    /// increment the boot count in `meta.sqlite` on every start, so the unchanged copy is correctly
+    /// recognized as older.
     pub(in crate::store) fn newest(
         &self,
         volume: Option<StorageId>,

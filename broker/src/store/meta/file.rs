@@ -11,25 +11,26 @@ use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
 use uuid::Uuid;
 
-/// The contents of a copy.
+/// The contents of one of the two files that store the election state.
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) hard: Hard,
     /// The last boot count stored in `pubsub.sqlite`.
     pub(super) counted: Option<i64>,
-    /// The number of writes since boot number `hard.boot`.
+    /// The number of times that the state has been written since the startup numbered `hard.boot`.
+    /// It determines which of the two copies is newer.
     pub(super) generation: i64,
 }
 
 pub(super) struct MetaFile {
     pub(super) connection: Connection,
     pub(super) log: LogKeeper,
-    /// `None` in a new file.
+    /// The state that this file currently stores. `None` if the file is new.
     pub(super) state: Option<State>,
 }
 
 impl MetaFile {
-    /// Opens or creates a copy, and verifies all of it.
+    /// Opens or creates one copy of the election state, and verifies the whole file.
     pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
         let connection = schema::open_writer(path, &schema::META)?;
         let (state, digest) = read_verified(&connection, path)?;
@@ -86,8 +87,9 @@ pub(in crate::store) fn verify(path: &Path) -> Result<Option<(Hard, Option<i64>)
     Ok(state.map(|state| (state.hard, state.counted)))
 }
 
-/// Reads the election state of the volume in `dir` without locking, migrating or verifying it, so
-/// the result is only a hint. Returns `None` if the volume is new or unreadable. Blocks.
+/// Reads the election state of the volume in `dir`. The volume is not locked, migrated or verified,
+/// so the result is only a hint. Returns `None` if the volume is new or unreadable. This call
+/// blocks the thread on disk access.
 pub(crate) fn peek_election_state(dir: &Path) -> Option<Hard> {
     let path = Paths::new(dir).meta;
     let connection = schema::open_reader(&path).ok()?;
