@@ -1,10 +1,13 @@
-//! Key lookup in compacted topics: which of a replica's records go into its key index, and which
-//! record of a key is the newest.
+//! Key lookup in compacted topics. This module decides which of a replica's records go into its key
+//! index, and which record of a key is the newest.
 //!
-//! The index reads a log with two cursors. Below the last stable offset, it indexes every record
-//! that was not aborted. From there to the high watermark, it indexes only records outside
-//! transactions, so that an open transaction cannot hide an acknowledged publish. Records therefore
-//! arrive out of order, and of two entries for a key, the one with the higher offset wins.
+//! The index reads a log with two cursors. The first cursor reads up to the last stable offset, and
+//! indexes every record that was not aborted. The second cursor continues to the high watermark,
+//! and indexes only non-transactional records. It ensures that an open transaction cannot hide a
+//! later publish that was already acknowledged.
+//!
+//! Records can therefore be indexed out of order. If a key has two entries, the entry with the
+//! higher offset is kept.
 
 pub use pubsub_api::lookup::check_key;
 
@@ -23,9 +26,11 @@ pub struct Entry {
     pub is_tombstone: bool,
 }
 
-/// The newest record of a key in one partition. If several partitions have the key, the greatest
-/// `Located` wins. That is the record that was appended last. Among records of the same
-/// millisecond, it is the one in the most recently added partition.
+/// The location of a key's newest record in one partition.
+///
+/// If several partitions have the key, a lookup returns the greatest `Located`, which is the record
+/// that was appended last. If records were appended in the same millisecond, the record in the
+/// highest-numbered partition is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Located {
     /// When the leader appended the record, in milliseconds since the Unix epoch.
@@ -43,14 +48,14 @@ pub struct Progress {
     pub stable_end: Offset,
     /// All records outside transactions below this offset are indexed.
     pub plain_end: Offset,
-    /// The highest offset that was read, with its leader epoch. Logs that agree on this pair agree
-    /// on all earlier records.
+    /// The highest offset that the index has read, and the leader epoch of that record. If a log
+    /// has the same epoch at this offset, it also has all the earlier records that were indexed.
     pub last: Option<(Offset, LeaderEpoch)>,
 }
 
 impl Progress {
-    /// Returns the offsets to read next, or `None` if the index already covers every record that a
-    /// lookup must find in the replica state `view`.
+    /// Returns the range of offsets that the index must read next. Returns `None` if the index is
+    /// up to date with `view`, the replica's current state.
     pub fn unread(&self, view: &ReplicaView) -> Option<Range<Offset>> {
         let stable = self.stable_end.max(view.log_start)..view.last_stable();
         let plain = self.plain_end.max(stable.start)..view.high_watermark;
@@ -87,8 +92,9 @@ impl Progress {
             if !is_skipped {
                 each_key(batch, &mut found)?;
             }
-            // A gap batch that compaction left can extend beyond the readable range, so clamp its
-            // end.
+            // Compaction replaces removed records with a gap batch, which covers their offsets.
+            // Such a batch can extend beyond the range being read, so do not advance past the end
+            // of the range.
             let end = batch.end_offset().min(range.end);
             if is_stable {
                 self.stable_end = end;
@@ -99,8 +105,9 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns whether the indexed records are still part of a log with the given offset range and
-    /// leader epoch starts.
+    /// Returns whether the index is still valid for a log, which means that the log contains the
+    /// last record that the index has read. `offsets` is the log's offset range, and `epochs` has
+    /// the start offset of each of its leader epochs.
     pub fn is_part_of(&self, offsets: Range<Offset>, epochs: &[(LeaderEpoch, Offset)]) -> bool {
         self.last.is_none_or(|(last, epoch)| {
             let there = epochs.iter().rfind(|(_, start)| *start <= last);
@@ -124,7 +131,8 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
                 },
             );
         }
-        // Keep no records, because kept records would be copied.
+        // `thinned` is used only to visit the records. Return false so that it does not copy any of
+        // them.
         false
     });
     visited.map(drop)

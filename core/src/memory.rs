@@ -1,5 +1,6 @@
-//! The rules of a broker's memory budget: which share of the budget a request uses, which reader
-//! reads next and how much, and which connections are closed when readers have to wait.
+//! The rules of a broker's memory budget. They decide which part of the budget a request uses,
+//! which waiting reader goes next and how much it may read, and which connections are closed when
+//! memory is short.
 //!
 //! Just before it reads, a reader reserves enough memory for its topic's largest batch. Such a
 //! reservation is called a *lease*. The reader then shrinks the lease to the size of its response,
@@ -10,39 +11,41 @@ use crate::Mono;
 use crate::limits::{BATCH_BYTES_MAX, BODIES_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// The number of bytes reserved for a read of ordinary topics. A read always returns a whole batch,
-/// however little was requested.
+/// The number of bytes reserved for one read from a topic with the default batch size limit. It
+/// equals the largest batch, because a read returns at least one whole batch even if fewer bytes
+/// were requested.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
 /// How long a reader waits for memory, in milliseconds. If the reader's own timeout for records is
 /// longer, that timeout applies instead. This value is shorter than a group's session timeout.
 pub const READ_WAIT_MS: u64 = 5_000;
 /// A response is written in chunks of this many bytes, and each chunk counts as progress.
 pub const PIECE_BYTES: usize = 128 << 10;
-/// A connection that finishes receiving a response within this many milliseconds gets
-/// [`Priority::Prompt`] for its next response.
+/// If a client receives a whole response within this many milliseconds, the next response on its
+/// connection gets [`Priority::Prompt`].
 pub const PROMPT_MS: u64 = 2_000;
 /// A response that makes no progress for this many milliseconds counts as stalled.
 const STALLED_MS: u64 = 2_000;
 /// A response that is still incomplete after this many milliseconds also counts as stalled, so that
 /// a very slow client cannot hold memory that other clients need.
 const OVERDUE_MS: u64 = 10_000;
-/// With more unsent bytes than this, the budget is congested: the bottleneck is the clients, not
-/// the disk.
+/// The budget counts as congested when responses hold more than this many unsent bytes. In that
+/// state, reads are limited by how fast clients receive data, not by the disk.
 const CONGESTED_BYTES: usize = 32 << 20;
 /// While the budget is congested, a reader that has waited this many milliseconds is part of the
 /// backlog.
 const BACKLOG_MS: u64 = 500;
-/// Readers in the backlog are admitted only if this many bytes remain free, so that a newly arrived
-/// reader does not have to wait behind them.
+/// While the budget is congested, a reader that has waited for `BACKLOG_MS` gets memory only if
+/// this many bytes remain free afterwards. The free memory lets newly arrived readers proceed
+/// without waiting behind the backlog.
 const HEADROOM_BYTES: usize = 16 << 20;
-/// The smallest size limit that a response gets, in bytes. Such a response fits in a socket's
-/// buffer, so it holds no memory.
+/// The lower bound for the size limit of a response, in bytes. A response of this size fits in the
+/// socket's send buffer, so it does not occupy the memory budget even if the client is slow.
 const GRANT_BYTES_MIN: usize = 32 << 10;
 /// The maximum size of a request in [`Share::Medium`], in bytes.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// A part of the budget for requests. Requests of one share never wait for those of another,
-/// whatever their protocol.
+/// A part of the memory budget for incoming requests. Requests are assigned to a share regardless
+/// of their protocol. A request never waits for memory that requests in another share use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Share {
@@ -78,13 +81,14 @@ impl Share {
     }
 }
 
-/// The priority of a response. Earlier variants are served first, and may use memory that later
-/// ones may not.
+/// The priority of a response in the memory budget. Variants are listed from highest to lowest
+/// priority. A higher priority is served first, and has a higher memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Priority {
-    /// A response to another broker. That broker holds its own lease while it waits, so without
-    /// this priority two brokers that are both out of memory would deadlock.
+    /// A response to another broker. That broker has already reserved memory for its own client
+    /// while it waits for this response. Without the higher priority, two brokers that are both out
+    /// of memory would wait for each other forever.
     Peer,
     /// A response on a connection that received its last response promptly.
     Prompt,
@@ -106,7 +110,8 @@ impl Priority {
     }
 }
 
-/// Identifies a lease, or a reader that is waiting for one. Ids increase over time.
+/// Identifies a memory reservation (a lease), or a reader that is waiting for a reservation. Ids
+/// increase over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(u64);
 
@@ -127,11 +132,12 @@ pub struct Responses {
     used: usize,
     /// The part of `used` that is waiting for clients to read it.
     unsent: usize,
-    /// Whether a response was rejected since the last call to [`Self::stalled`].
+    /// Whether a response was dropped for lack of memory since the last call to [`Self::stalled`].
     refused: bool,
-    /// Set when stalled connections are closed, and cleared once no reader is waiting. While it is
-    /// set, the budget still counts as congested, because admitting all the waiting readers at once
-    /// would congest it again.
+    /// Whether readers are still waiting from an earlier congestion. Set when stalled connections
+    /// are closed, and cleared once no reader is waiting. While it is set, the budget still counts
+    /// as congested. Otherwise all waiting readers would be admitted at once, and would use up the
+    /// freed memory again.
     has_backlog: bool,
     last: u64,
 }
@@ -147,8 +153,8 @@ impl Responses {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
-    /// Requests memory for one read. Returns the lease id and whether the memory was granted. If it
-    /// was not, [`Self::admit`] returns the id later.
+    /// Requests memory for one read. Returns the id of the reservation, and whether the memory was
+    /// granted immediately. If not, the reader must wait until [`Self::admit`] returns that id.
     pub fn reserve(&mut self, now: Mono, priority: Priority, bytes: usize) -> (LeaseId, bool) {
         let id = self.next_id();
         let is_first = self.is_congested() || self.waiting[priority as usize].is_empty();
@@ -161,10 +167,11 @@ impl Responses {
         (id, is_granted)
     }
 
-    /// Grants the next waiting reader its lease, if there is memory for it.
+    /// Grants memory to the next waiting reader, if enough is free. Returns that reader's lease id.
     ///
-    /// Readers are served in order of arrival. While the budget is congested, the newest is served
-    /// first, because the older ones are probably part of the flood that caused the congestion.
+    /// Readers are normally served in order of arrival. While the budget is congested, the newest
+    /// reader is served first, because the older readers probably belong to the burst of slow
+    /// clients that caused the congestion.
     pub fn admit(&mut self, now: Mono) -> Option<LeaseId> {
         self.has_backlog &= self.waiting() > 0;
         let is_congested = self.is_congested();
@@ -187,9 +194,10 @@ impl Responses {
         Some(id)
     }
 
-    /// Returns the size limit for a response that is read now. The limit shrinks as unsent
-    /// responses accumulate. For new connections, it also shrinks as reads in progress accumulate,
-    /// because a flood of such reads would otherwise saturate the links to other brokers.
+    /// Returns the maximum size of the next response, in bytes. The limit shrinks as more memory is
+    /// held by unsent responses. For new or slow connections, memory that is reserved for reads in
+    /// progress also counts. Otherwise a burst of reads from such connections would saturate the
+    /// links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
         let taken = if priority == Priority::Other {
             self.used
@@ -200,10 +208,11 @@ impl Responses {
         wanted.min((free / 8).max(GRANT_BYTES_MIN))
     }
 
-    /// Leases memory for a response that already exists. Returns `None` if the response must be
-    /// dropped.
+    /// Reserves memory for a response that has already been built. Returns `None` if there is not
+    /// enough memory, in which case the caller must drop the response.
     pub fn hold(&mut self, priority: Priority, bytes: usize) -> Option<LeaseId> {
-        // A response that is larger than the whole budget is sent unless the budget is congested.
+        // Count at most `CONGESTED_BYTES` of the response. This way, even a response that is larger
+        // than the whole budget can be sent, provided that the budget is not congested.
         if self.unsent + bytes.min(CONGESTED_BYTES) > priority.ceiling() {
             self.refused = true;
             return None;
@@ -211,14 +220,16 @@ impl Responses {
         Some(self.charge(bytes))
     }
 
-    /// Leases memory for a response that cannot be dropped, even if that exceeds the budget.
+    /// Reserves memory for a response that must not be dropped. This always succeeds, even if the
+    /// budget is exceeded.
     pub fn charge(&mut self, bytes: usize) -> LeaseId {
         let id = self.next_id();
         self.insert(id, bytes);
         id
     }
 
-    /// Sets a lease to its actual size.
+    /// Changes the size of a memory reservation to `bytes`, once the actual size of the response is
+    /// known.
     pub fn resize(&mut self, id: LeaseId, bytes: usize) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -230,7 +241,8 @@ impl Responses {
         lease.bytes = bytes;
     }
 
-    /// Records that a response is now being sent and waits for its client.
+    /// Records that the broker has started to send a response. From now on, its memory counts as
+    /// waiting for the client to read it.
     pub fn send(&mut self, now: Mono, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -261,9 +273,9 @@ impl Responses {
         }
     }
 
-    /// Returns the responses whose connections must be closed. The result is empty unless other
-    /// responses need memory. In that case it lists the longest-stalled responses, as many as are
-    /// needed to end the congestion.
+    /// Returns the stalled responses whose connections must be closed to free memory. Returns
+    /// nothing unless the budget is congested and other responses need memory. Responses are chosen
+    /// starting with the longest-stalled, until enough memory would be freed to end the congestion.
     pub fn stalled(&mut self, now: Mono) -> Vec<LeaseId> {
         let is_needed = std::mem::take(&mut self.refused) || self.waiting() > 0;
         if !is_needed || self.unsent <= CONGESTED_BYTES {

@@ -69,15 +69,16 @@ pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 /// maximum.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 500;
-/// The delay before an item that a follower could not accept is sent again.
+/// The delay in milliseconds before a partition's records are sent again to a follower that could
+/// not accept them.
 const RETRY_MS: u64 = 100;
 /// The interval at which a pending ISR change request is resent.
 const ISR_RESEND_MS: u64 = 500;
 /// A member that has lagged for this long is removed from the ISR.
 const LAG_MS: u64 = 2_000;
 const LAG_CHECK_MS: u64 = 500;
-/// A gap between two steps that exceeds this is a stall of this broker. The excess does not count
-/// as follower lag.
+/// If more than this many milliseconds pass between two steps, this broker is assumed to have been
+/// paused. The time beyond this limit is not counted as follower lag.
 const STALL_MS: u64 = 1_000;
 /// The interval at which the high watermarks of idle partitions are written to disk.
 const PERSIST_MS: u64 = 1_000;
@@ -90,12 +91,12 @@ const IDLE_MS: u64 = 60_000;
 pub struct ReplicasConfig {
     /// This broker.
     pub me: BrokerId,
-    /// The id of this process. An image that registers a different run of this broker does not
-    /// apply to it.
+    /// The id of this broker process. The process ignores the roles in an image that has a
+    /// different run id for this broker.
     pub run_id: RunId,
     /// The factor by which every timeout is multiplied.
     pub timeout_scale: u32,
-    /// The enabled rules. In production, all are enabled.
+    /// The safety rules that are enabled. Only tests disable any of them.
     pub rules: Rules,
 }
 
@@ -113,22 +114,26 @@ pub struct StoredReplica {
     pub high_watermark: Offset,
     /// Start offset of each leader epoch in the log, ascending.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// The tracked batches of idempotent producers, in log order.
+    /// The batches of idempotent producers that are remembered in order to detect retries, in log
+    /// order.
     pub producers: Vec<ProducerBatch>,
     /// The tracked batches of transactions, in log order.
     pub transactions: Vec<TransactionBatch>,
-    /// The receipts of publishes with an idempotency key.
+    /// The stored results of publishes that had an idempotency key, which are used to detect
+    /// retries.
     pub receipts: Vec<StoredReceipts>,
-    /// The last persisted verification state, or the default if none was written.
+    /// How far this log has been verified against a leader's log, as last persisted. The default if
+    /// nothing was persisted.
     pub verified: Verified,
 }
 
-/// Identifies an [`Action::Write`] until its [`Input::Written`]. It increases by one with each
-/// write.
+/// Identifies an [`Action::Write`], and is returned in the [`Input::Written`] that completes the
+/// write. It increases by one with each write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
-/// Identifies an [`Input::Request`] until its [`Action::Answer`].
+/// Identifies an [`Input::Request`], and is returned in the [`Action::Answer`] that responds to the
+/// request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -136,7 +141,8 @@ pub struct RequestId(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaWrite {
     pub partition: TopicPartition,
-    /// Delete all data of the replica. Only set after a tombstone.
+    /// Delete all data of the replica. Set only after the cluster metadata has marked the topic as
+    /// deleted.
     pub delete: bool,
     /// Delete the batches and epoch starts at and above this offset.
     pub truncate_to: Option<Offset>,
@@ -145,25 +151,30 @@ pub struct ReplicaWrite {
     pub reset_to: Option<Offset>,
     /// The leader epochs that start in the appended batches, with their start offsets.
     pub epoch_starts: Vec<(LeaderEpoch, Offset)>,
-    /// The batches to append, contiguous with the log end. The store tracks batches of idempotent
-    /// producers ([`ProducerBatch::of`]) until they are truncated or listed in `forgotten`, even if
-    /// their records are deleted.
+    /// The batches to append, starting at the current log end.
+    ///
+    /// The store must also remember each batch of an idempotent producer ([`ProducerBatch::of`]),
+    /// even after retention deletes the batch's records. It forgets such a batch only when the
+    /// batch is truncated or listed in `forgotten`.
     pub batches: Vec<Batch>,
-    /// Producers, each with the offset below which its batches are no longer tracked.
+    /// The batches of idempotent producers that the store must forget. Each entry is a producer id
+    /// and an offset, and covers that producer's batches below the offset.
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
-    /// The base offsets of transactional batches that no longer need tracking. The store tracks
-    /// such batches ([`TransactionBatch::of`]) until they are truncated, deleted or listed here.
-    /// The high watermark must be stored in the same commit. If an older high watermark were loaded
-    /// after a restart, a transaction marker that is no longer tracked would be mistaken for the
-    /// last record.
+    /// The base offsets of the transactional batches that the store must stop tracking. The store
+    /// tracks each transactional batch ([`TransactionBatch::of`]) until it is truncated, deleted or
+    /// listed here.
+    ///
+    /// The high watermark must be stored in the same commit. Otherwise a restart could load an
+    /// older high watermark that lies just after a transaction marker that is no longer tracked.
+    /// That marker would then be mistaken for the last readable record.
     pub resolved: Vec<Offset>,
-    /// Receipts to store. They are kept until `removed_receipts` lists them, whatever happens to
-    /// their batches or to the replica.
+    /// The idempotency key receipts to store. The store keeps a receipt until it is listed in
+    /// `removed_receipts`, even if its batch or the whole replica is deleted.
     pub receipts: Vec<StoredReceipts>,
     /// The ids of receipts to delete. They may belong to any replica.
     pub removed_receipts: Vec<u64>,
-    /// If set, replaces [`StoredReplica::verified`] in the same commit. That happens about once per
-    /// leader epoch.
+    /// If set, the new value of [`StoredReplica::verified`], which must be stored in the same
+    /// commit. It is set about once per leader epoch.
     pub verified: Option<Verified>,
     /// The leader epoch after this write.
     pub leader_epoch: LeaderEpoch,
@@ -176,8 +187,8 @@ pub struct ReplicaWrite {
 }
 
 impl ReplicaWrite {
-    /// Applies the write to `known`, the producer batches that a store tracks for the partition, in
-    /// log order.
+    /// Updates `known` according to this write. `known` lists the batches of idempotent producers
+    /// that a store remembers for the partition, in log order.
     pub fn remember(&self, known: &mut Vec<ProducerBatch>) {
         if self.delete || self.reset_to.is_some() {
             known.clear();
@@ -223,14 +234,15 @@ pub struct ReplicaView {
     pub leader_epoch: LeaderEpoch,
     /// The first offset of the log.
     pub log_start: Offset,
-    /// On the leader, the offset below which records are durably deleted on this broker, on every
-    /// live follower, and on every replica that could lead next.
+    /// On the leader, the offset below which records are durably deleted on all relevant replicas:
+    /// this broker, every live follower, and every replica that could become the next leader.
     #[serde(default)]
     pub low_watermark: Offset,
     /// Records below this offset are committed and may be read.
     pub high_watermark: Offset,
-    /// Records below this offset may have been acknowledged, as far as this replica knows. It can
-    /// exceed the high watermark when a leader epoch has just begun.
+    /// An upper bound for the acknowledged records, as far as this replica knows: records below
+    /// this offset may have been acknowledged to a producer. It can exceed the high watermark at
+    /// the start of a leader epoch.
     pub acked_end: Offset,
     /// The offset that the next record gets. The log before it may not be synced yet.
     pub log_end: Offset,
@@ -260,7 +272,8 @@ pub struct Replicas {
     receipts: receipts::Table,
     links: BTreeMap<BrokerId, link::Link>,
     keep_alive: keep_alive::KeepAlive,
-    /// When this broker last appended published records, as their leader or as an in-sync follower.
+    /// When this broker last appended newly published records, either as the partition's leader or
+    /// as an in-sync follower.
     published_at: Option<Mono>,
     gathered: BTreeMap<TopicPartition, appends::Gathered>,
     rounds: rounds::Rounds,
@@ -277,13 +290,16 @@ pub struct Replicas {
     moved: BTreeSet<TopicPartition>,
     /// The number of replication requests sent so far to all brokers, used to number them.
     pushed: u64,
-    /// The total size of all in-memory tails, in bytes.
+    /// The total size in bytes of the recent batches that leaders keep in memory for their
+    /// followers (the tails).
     tail_bytes: usize,
-    /// Led partitions whose high watermark, acknowledgements and ISR must be updated in this step.
+    /// The partitions that this broker leads and whose state changed in this step. Their high
+    /// watermark, pending acknowledgements and ISR are updated at the end of the step.
     touched: BTreeSet<TopicPartition>,
     /// Links that must be checked for data to send in this step.
     busy: BTreeSet<BrokerId>,
-    /// Replicas whose view must be published in this step.
+    /// The replicas whose `ReplicaView` has changed, and must be published to readers at the end of
+    /// this step.
     changed_views: BTreeSet<TopicPartition>,
     out: Out,
 }
@@ -418,7 +434,8 @@ impl Replicas {
             Input::Tick => self.fire_timers(),
         }
 
-        // Most inputs only note what has changed. The resulting work is done here, once per step.
+        // Most inputs only mark partitions and links as changed. `finish` does the resulting work,
+        // once per step.
         self.finish()
     }
 
@@ -483,7 +500,8 @@ impl Replicas {
         }
     }
 
-    /// Settles all touched partitions. Returns how many publishes were acknowledged after waiting
+    /// Updates the high watermark, the pending acknowledgements and the ISR of each partition that
+    /// changed in this step. Returns the number of publishes that were acknowledged after waiting
     /// for followers.
     fn settle_touched(&mut self) -> usize {
         let mut acknowledged = 0;
@@ -495,8 +513,9 @@ impl Replicas {
 
     /// Completes a step and returns its actions. Work is batched per partition and per link.
     fn finish(&mut self) -> Vec<Action> {
-        // Settle first, because a commit that has just completed lets the next one start. Then
-        // settle the partitions that were appended to.
+        // Update the high watermarks first, because new batches are appended only after earlier
+        // batches are committed. After appending, repeat the update for the partitions that
+        // received new batches.
         let acknowledged = self.settle_touched();
         if self.rounds.is_open(self.now, acknowledged) {
             self.place_gathered();
@@ -518,8 +537,8 @@ impl Replicas {
         let mut actions = std::mem::take(&mut self.out.pushes);
         actions.append(&mut self.out.writes);
 
-        // Publish the views before the acknowledgements, so that a client that knows of a record
-        // can read it.
+        // Publish the new state of the replicas to readers before sending acknowledgements. A
+        // client that receives an acknowledgement can then read its record immediately.
         for partition in std::mem::take(&mut self.changed_views) {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();
@@ -532,7 +551,7 @@ impl Replicas {
         actions
     }
 
-    /// Scales a timeout.
+    /// Multiplies a timeout in milliseconds by the configured `timeout_scale`.
     fn ms(&self, ms: u64) -> u64 {
         ms * u64::from(self.config.timeout_scale.max(1))
     }

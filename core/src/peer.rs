@@ -1,9 +1,11 @@
 //! Typed requests between brokers, carried by [`crate::peer::link::Kind::Rpc`] frames.
 //!
-//! A request is a JSON head followed by a body, which is empty unless the variant describes it. A
-//! response has the same form. Its head is a `Result` that holds either the type that the variant
-//! names or a [`Problem`]. A new variant needs a new frame kind or a feature level, because an
-//! older broker closes the link on a request that it cannot parse.
+//! A request consists of a JSON header and a body. The body is empty unless the documentation of
+//! the request's variant describes it. A response has the same form. Its header is a `Result` that
+//! holds either a [`Problem`] or the return value that the variant's documentation names.
+//!
+//! A new variant needs a new frame kind or a feature level, because an older broker closes the link
+//! when it receives a request that it cannot parse.
 
 pub mod link;
 pub mod messages;
@@ -25,12 +27,13 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
-/// A request from one broker to another. Reads and imports are authorized by the sending broker. A
-/// proposal is also authorized by the controller.
+/// A request from one broker to another. For reads and imports, only the sending broker checks the
+/// client's permissions. For `Propose`, the controller checks them again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Reads committed records from the receiver's replicas. Returns a list of
-    /// [`FetchedPartition`], with their batches in that order as the body.
+    /// [`FetchedPartition`]. The response body holds the batches of those partitions, in the same
+    /// order.
     Fetch(Fetch),
     /// Resolves a start position to an [`Offset`] on the receiver's replica.
     ListOffset(TopicPartition, Start),
@@ -38,7 +41,8 @@ pub enum Request {
     Describe(TopicName),
     /// Returns the receiver's load.
     Load,
-    /// Asks the controller for changes. Returns a `Result` of [`Applied`] for each, in order.
+    /// Requests metadata changes from the controller. Returns one `Result` of [`Applied`] for each
+    /// change, in the same order.
     Propose {
         /// The requested changes. The controller converts them to commands, because a command must
         /// be built from the controller's own image.
@@ -46,7 +50,7 @@ pub enum Request {
         /// The principal that requested the changes. `None` for the brokers' own requests, and
         /// while grants are not enforced.
         principal: Option<Identity>,
-        /// How long the controller may take.
+        /// How long the controller may take to commit the changes, in milliseconds.
         timeout_ms: u64,
     },
     /// Reads stored batches starting at an offset. Returns an [`ExportHead`], with the batches as
@@ -76,14 +80,14 @@ pub enum Request {
         partition: TopicPartition,
         /// The first offset to keep; `None` for the high watermark.
         before: Option<Offset>,
-        /// How long the leader may wait for its followers.
+        /// How long the leader may wait for its followers to delete the records, in milliseconds.
         timeout_ms: u64,
     },
     /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs
     /// the same feature level as `Purge`.
     DropCached(TopicPartition),
-    /// Searches these committed offsets of the receiver's replica. Returns an optional
-    /// [`crate::record::timestamps::Timestamped`].
+    /// Searches the given range of committed offsets in the receiver's replica for a record by
+    /// timestamp. Returns an optional [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
     /// Searches partitions for the key in the body. Returns the newest [`crate::lookup::Located`]
     /// among them, if there is one. Needs `Feature::KeyLookup`.
@@ -95,8 +99,8 @@ pub enum Request {
         /// The partitions to search, which the receiver leads.
         partitions: Vec<u32>,
     },
-    /// Reads a record that [`Request::LookUp`] found. The response head holds no value, and the
-    /// body is a plain batch with that record.
+    /// Reads a record that [`Request::LookUp`] found. The response has no return value in its
+    /// header. Its body is an uncompressed batch that contains the record.
     ReadRecord(TopicPartition, Offset),
     /// Returns the approximate size in bytes of these offset ranges in the receiver's replicas.
     /// Counting may stop at the given number of bytes.
@@ -135,21 +139,23 @@ impl Request {
 /// A read of partitions from one broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
-    /// The partitions are read in this order until a limit is reached. The response omits the rest.
+    /// The partitions to read, in order. Once `records_max` or `bytes_max` is reached, the
+    /// remaining partitions are omitted from the response.
     pub partitions: Vec<FetchPartition>,
     /// Maximum number of records.
     pub records_max: u32,
     /// The approximate maximum size of the response in bytes. At least one batch is returned even
     /// if it is larger. A value of 0 requests only watermarks.
     pub bytes_max: usize,
-    /// For a request for watermarks only: how long to wait until one of the partitions has a record
-    /// to read or gets a new leader.
+    /// How long to wait, in milliseconds, until one of the partitions has a record to read or gets
+    /// a new leader. Applies only if `bytes_max` is 0, which requests only watermarks.
     pub wait_ms: u64,
-    /// Whether a follower first catches up with the writes that the leader has acknowledged, if the
-    /// read would reach the end of its replica.
+    /// Whether the read must include all writes that the leader has acknowledged. If so, a follower
+    /// that would read to the end of its replica first catches up with those writes.
     pub newest: bool,
-    /// If true, the reader gets batches exactly as they are stored, and handles an offset outside
-    /// the log itself. A follower then serves only offsets that it knows to be committed.
+    /// Whether the reader needs batches exactly as they are stored. Such a reader also handles
+    /// out-of-range offsets itself. A follower then serves only offsets that it knows to be
+    /// committed.
     pub exact: bool,
     /// The isolation level, which applies only if `exact` is set. Without `exact`, the reader gets
     /// only non-transactional records and records of committed transactions.
@@ -188,7 +194,7 @@ pub struct PageHead {
     pub from: Offset,
     /// The first retained offset.
     pub log_start: Offset,
-    /// Records below it are committed.
+    /// The offset below which records are committed.
     pub high_watermark: Offset,
     /// The next offset to be appended.
     pub log_end: Offset,
@@ -196,11 +202,12 @@ pub struct PageHead {
     pub leader_epoch: LeaderEpoch,
     /// The length of this partition's batches in the body.
     pub bytes: usize,
-    /// See [`Fetch::readable_end`]; `None` if it is the high watermark.
+    /// The offset up to which this fetch may read; see [`Fetch::readable_end`]. `None` if that
+    /// offset equals the high watermark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readable_end: Option<Offset>,
-    /// The last stable offset, below which all transactions are decided. `None` if it is the high
-    /// watermark.
+    /// The last stable offset, below which all transactions are committed or aborted. `None` if it
+    /// equals the high watermark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_stable: Option<Offset>,
     /// The aborted transactions in the returned batches, for [`Isolation::ReadCommitted`].
@@ -215,7 +222,7 @@ pub struct ExportHead {
     pub log_start: Offset,
     /// Where the next page starts.
     pub next: Offset,
-    /// Records below it are committed.
+    /// The offset below which records are committed.
     pub high_watermark: Offset,
     /// The next offset to be appended.
     pub log_end: Offset,
@@ -301,7 +308,7 @@ pub enum TopicChange {
     Alter {
         /// The settings to change.
         settings: TopicPatch,
-        /// Whether to replace its owner.
+        /// Whether to replace the topic's current owner.
         take_ownership: bool,
     },
     /// Deletes the topic.
@@ -321,7 +328,7 @@ pub enum TopicChange {
     Unpin,
     /// Elects leaders.
     Elect {
-        /// `None` means all partitions.
+        /// The partition for which to elect a leader, or `None` for all partitions.
         partition: Option<u32>,
         /// The new leader. `None` means the preferred replica.
         broker: Option<BrokerId>,

@@ -12,12 +12,13 @@ pub type OfPartition<T> = (i32, T);
 /// A topic, and its partitions.
 pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
 
-/// Reads a list of topics, each with its partitions. `merge` resolves a duplicate partition.
+/// Reads a list of topics, each with its partitions. If a partition is listed twice, `merge`
+/// combines the two entries.
 ///
-/// The request is malformed if a topic cannot exist, because its name is too long or it has too
-/// many partitions. Real clients never send such a topic, since they list only partitions whose
-/// leader they know. Without this check, the response would repeat the topic's name in the error of
-/// every partition.
+/// The request is rejected as malformed if a topic's name is too long or the topic lists too many
+/// partitions. Otherwise the response could be huge, because it repeats the topic's name in the
+/// error of every partition. Real clients never send such a topic, since they list only partitions
+/// whose leader they know.
 fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
@@ -50,8 +51,8 @@ fn topics<'a, T>(
 pub struct Produce<'a> {
     /// Set by clients that write in transactions.
     pub transactional_id: Option<&'a str>,
-    /// The required acknowledgements: −1 for all in-sync replicas, 1 for the leader, or 0 for none
-    /// and no response.
+    /// The required acknowledgements. −1 waits for all in-sync replicas, and 1 waits for the leader
+    /// only. With 0, the broker does not wait and sends no response.
     pub acks: i16,
     /// How long to wait for the acknowledgements, in milliseconds.
     pub timeout_ms: i32,
@@ -63,8 +64,8 @@ impl<'a> Produce<'a> {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`], including for a duplicate partition. The response has one result per
-    /// partition, which could not report on two batches.
+    /// [`Malformed`]. A request that lists a partition twice is also malformed, because the
+    /// response has only one result per partition and could not report on both batches.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
         let transactional_id = from.nullable_string()?;
         let acks = from.i16()?;
@@ -107,7 +108,8 @@ pub struct Fetch<'a> {
     pub bytes_max: i32,
     /// The isolation level, which determines how far the client reads.
     pub isolation: Isolation,
-    /// Whether the request lists only what has changed in a fetch session.
+    /// Whether this is an incremental fetch, which lists only the partitions that have changed
+    /// since the previous request of its fetch session.
     pub is_incremental: bool,
     /// The partitions and offsets to read.
     pub topics: Vec<OfTopic<'a, FetchFrom>>,
@@ -186,7 +188,8 @@ pub struct ListOffset {
 pub enum OffsetSpec {
     /// The log's start.
     Earliest,
-    /// The high watermark, or the last stable offset.
+    /// The end of the readable log: the high watermark, or the last stable offset for a
+    /// `read_committed` client.
     Latest,
     /// The last offset in tiered storage, which Pubsub does not have.
     LatestTiered,
@@ -195,12 +198,14 @@ pub enum OffsetSpec {
 }
 
 impl ListOffset {
-    /// Returns what the timestamp means, or `None` if this version does not define it.
+    /// Interprets the request's `timestamp` field. Returns `None` for a negative value that API
+    /// version `v` does not define.
     pub fn spec(self, v: i16) -> Option<OffsetSpec> {
         match (self.timestamp, v) {
             (0.., _) => Some(OffsetSpec::Time(TimeQuery::AtOrAfter(self.timestamp))),
             (-1, _) => Some(OffsetSpec::Latest),
-            // −4 is the first offset that is not in tiered storage.
+            // −4 requests the first offset that is stored locally rather than in tiered storage.
+            // Pubsub has no tiered storage, so that is the log start.
             (-2, _) | (-4, 8..) => Some(OffsetSpec::Earliest),
             (-3, 7..) => Some(OffsetSpec::Time(TimeQuery::Greatest)),
             (-5, 9..) => Some(OffsetSpec::LatestTiered),
@@ -209,8 +214,8 @@ impl ListOffset {
     }
 }
 
-/// Reads a `ListOffsets` request. A duplicate partition gets `None`, because Kafka fails it with
-/// `INVALID_REQUEST`.
+/// Reads a `ListOffsets` request. If a partition is listed more than once, its value is `None`. The
+/// caller must fail that partition with `INVALID_REQUEST`, as Kafka does.
 ///
 /// # Errors
 /// [`Malformed`].

@@ -47,7 +47,7 @@ fn a_head_is_read_and_what_is_not_known_is_named() {
 
 #[test]
 fn a_list_that_claims_more_than_there_is_reserves_nothing() {
-    // The list declares a million topics, but contains no bytes.
+    // The bytes declare a list of one million topics, but no topic follows.
     let claimed = b"\x00\x0f\x42\x40";
     assert_eq!(
         requests::metadata(&mut Reader::new(claimed, false), 1),

@@ -9,7 +9,8 @@ use super::{Api, Code, cluster};
 use crate::group::transactions::TransactionError;
 use crate::record::transaction::ProducerEpoch;
 
-/// The placeholder for a negative producer id or epoch. No real producer has it.
+/// The value that is used when a request has a negative producer id or epoch. It never matches a
+/// real producer.
 const NOBODY: ProducerEpoch = ProducerEpoch {
     id: 1 << 63,
     epoch: 0,
@@ -83,8 +84,8 @@ pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
         Fenced => fenced,
         UnknownProducer if api == Api::InitProducerId => fenced,
         UnknownId | UnknownProducer => Code::InvalidProducerIdMapping,
-        // Older producers retry a Produce request only after error codes that they know, so send
-        // one of those.
+        // Older clients do not retry a Produce request after `CONCURRENT_TRANSACTIONS`. Send them
+        // `NOT_ENOUGH_REPLICAS` instead, which they do retry.
         Concurrent if api == Api::Produce && !is_version_2(api, v) => Code::NotEnoughReplicas,
         Concurrent => Code::ConcurrentTransactions,
         InvalidState if matches!((api, v), (Api::Produce, 11..) | (Api::TxnOffsetCommit, 4..)) => {

@@ -12,7 +12,8 @@ use uuid::Uuid;
 
 const EPOCH: LeaderEpoch = LeaderEpoch(1);
 
-/// Returns a record of a producer. Producer 0 has no transactions.
+/// Returns a batch with one record from the given producer. The batch is transactional, unless
+/// `producer` is 0.
 fn record(producer: u64, key: u8, is_tombstone: bool) -> Batch {
     let mut builder = BatchBuilder::new();
     let (kind, value) = if is_tombstone {
@@ -20,7 +21,8 @@ fn record(producer: u64, key: u8, is_tombstone: bool) -> Batch {
     } else {
         (ValueKind::Bytes, "x")
     };
-    // Transaction markers have keys of the same form.
+    // Use a key that looks like the key of a transaction marker, so that the test fails if markers
+    // are indexed as records.
     builder.push(Some(&[0, 0, 0, key]), b"", kind, value.as_bytes());
     let plain = builder.build(0, EPOCH, 5).unwrap();
     if producer == 0 {

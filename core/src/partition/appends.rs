@@ -1,5 +1,5 @@
-//! The leader's append path: publishes are either rejected, or gathered, assigned offsets and
-//! written in groups.
+//! The leader's append path. The leader collects the publishes that it accepts, merges them into
+//! batches, assigns offsets and writes the batches.
 
 use super::leader::{Lag, Waiting};
 use super::producers::{Original, Verdict};
@@ -23,7 +23,7 @@ pub(super) struct Gathered {
     is_urgent: bool,
 }
 
-/// The minimum size of a batch that is compressed. Smaller batches gain nothing.
+/// The size in bytes from which a batch is compressed. Compressing smaller batches saves no space.
 const COMPRESSED_FROM_BYTES: usize = 400;
 
 /// One publisher's records.
@@ -47,9 +47,10 @@ enum Decision {
     Refuse(AppendError),
 }
 
-/// Appends that are merged into one batch. An idempotent producer's batch is never merged, because
-/// its sequence numbers cover exactly its own records. Compressed batches are not merged either,
-/// because they are stored unchanged.
+/// Appends that will be merged into one batch.
+///
+/// Two kinds of batch are never merged with others. An idempotent producer's batch has sequence
+/// numbers that must cover exactly its own records. A compressed batch must be stored unchanged.
 #[derive(Default)]
 struct Group {
     appends: Vec<Append>,
@@ -57,8 +58,9 @@ struct Group {
     bytes: usize,
     /// Whether the group holds a batch that must not be merged.
     is_closed: bool,
-    /// The idempotency keys in the group. A repeated key starts a new group, because a duplicate
-    /// can be detected only once the original is in the log.
+    /// The idempotency keys of the appends in this group. An append that repeats one of these keys
+    /// must start a new group, because it can be detected as a duplicate only after the original is
+    /// in the log.
     keys: BTreeSet<KeyHash>,
 }
 
@@ -113,7 +115,8 @@ impl Replicas {
             return;
         }
 
-        // Waiting for a larger batch pays off only if the publisher waits for followers anyway.
+        // An append is urgent, and is not held back to form a larger batch, unless its publisher
+        // has to wait for followers anyway.
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
         let is_alone = leading.is_none_or(|leading| leading.isr.len() < 2);
         let is_urgent = append.acks != Acks::All || is_alone;
@@ -126,8 +129,8 @@ impl Replicas {
         gathered.appends.push(append);
     }
 
-    /// Rejects an append for reasons that do not depend on the log's contents. All these errors are
-    /// definite.
+    /// Checks the conditions for an append that do not depend on the log's contents. If this
+    /// returns an error, the records were definitely not stored.
     fn admit(&self, partition: TopicPartition, acks: Acks) -> Result<(), AppendError> {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
             return Err(AppendError::NotLeader {
@@ -146,15 +149,16 @@ impl Replicas {
         Ok(())
     }
 
-    /// Records that the inbox is drained, so that the gathered records may be appended.
+    /// Records that the broker has passed in all waiting inputs, so the publishes that were
+    /// collected from them may now be appended.
     pub(super) fn flush(&mut self, now_ms: i64) {
         self.wall = now_ms.checked_sub_unsigned(self.now).unwrap_or(now_ms);
         self.rounds.flushed();
     }
 
-    /// Appends the gathered records of all partitions that are not busy, stages one write for them,
-    /// and wakes the links to the followers. Must be called after anything that can end a
-    /// partition's busy state.
+    /// Appends the collected publishes of every partition that is not busy with a previous batch
+    /// (see `is_busy`). Adds the new batches to the next disk write, and schedules them to be sent
+    /// to the followers. Must be called after any event that can make a partition stop being busy.
     pub(super) fn place_gathered(&mut self) {
         let idle: Vec<_> = self
             .gathered
@@ -187,7 +191,9 @@ impl Replicas {
         self.replicas.get(&partition).map(|replica| replica.log.end)
     }
 
-    /// Decides on each append in order, because each decision depends on the appends before it.
+    /// Appends a partition's collected publishes to its log, except duplicates and publishes that
+    /// are rejected. They are checked one by one in order, because each check depends on the
+    /// publishes before it.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
         let mut group = Group::default();
         for append in appends {
@@ -207,15 +213,15 @@ impl Replicas {
         self.place(partition, group.appends, now_ms);
     }
 
-    /// Decides on one append. `grouped` is the number of records that precede it but are not in the
-    /// log yet.
+    /// Decides whether an append is accepted, is a duplicate, or is rejected. `grouped` is the
+    /// number of records that were accepted before this append but are not in the log yet.
     fn decide(&self, partition: TopicPartition, grouped: usize, append: &Append) -> Decision {
         let Some(log) = self.replicas.get(&partition).map(|replica| &replica.log) else {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
         };
 
-        // Look for duplicates first. A retry succeeds although the log has grown past the offset
-        // that it expects.
+        // Check for duplicates before checking `expected_offset`. The retry of a stored append must
+        // succeed, even though the log has since grown past the offset that it expects.
         match log.check(&append.batch, self.rules) {
             Verdict::New => {}
             Verdict::Duplicate(original) => return Decision::Duplicate(original),
@@ -237,9 +243,9 @@ impl Replicas {
             return Decision::Refuse(AppendError::UnexpectedEnd { log_end });
         }
 
-        // A gap batch covers many offsets with few bytes, so a log can actually reach the offset
-        // limit. Reject the append, because a write beyond the offsets that the store supports
-        // would stop the broker.
+        // Reject an append that would exceed the highest offset that the store supports, because
+        // such a write would stop the broker. A log can really reach this limit, because a gap
+        // batch (a placeholder for removed records) covers many offsets with few bytes.
         if log_end + u64::from(append.batch.count()) > OFFSET_END {
             return Decision::Refuse(AppendError::StorageFull);
         }
@@ -275,7 +281,8 @@ impl Replicas {
         self.acknowledge_now(partition, immediate);
     }
 
-    /// Acknowledges publishes that wait for nothing.
+    /// Immediately acknowledges publishes that do not have to wait for a disk sync or for
+    /// followers.
     fn acknowledge_now(
         &mut self,
         partition: TopicPartition,
@@ -297,10 +304,13 @@ impl Replicas {
         }
     }
 
-    /// Returns whether the gathered records should wait for more records before they are appended.
-    /// They wait while the previous batch is unsynced or an in-sync follower has not acknowledged
-    /// it, because the next batch could not be sent yet anyway. Waiting merges several batches into
-    /// one larger batch, which needs only one commit on each replica.
+    /// Returns whether a partition's new publishes should be held back instead of being appended
+    /// now.
+    ///
+    /// They are held back while the previous batch is not synced, or is still in flight to an
+    /// in-sync follower. A new batch could not be sent during that time anyway. Holding the
+    /// publishes back merges them into one larger batch, which needs only one commit on each
+    /// replica.
     fn is_busy(&self, partition: TopicPartition) -> bool {
         let Some(replica) = self.replicas.get(&partition) else {
             return false;
@@ -353,7 +363,8 @@ impl Replicas {
             write.receipts.push(stored);
         }
 
-        // A throttled follower may copy newly published bytes without a pause.
+        // Newly published bytes do not count against the replication throttle. Credit them to the
+        // link of each throttled follower, so that the follower can copy them without delay.
         self.published_at = Some(self.now);
         for id in leading.followers.keys() {
             if leading.is_throttled(*id) {
@@ -362,8 +373,9 @@ impl Replicas {
             }
         }
 
-        // Keep the batch in memory for the followers. If all tails together grow too large, this
-        // partition's followers are served from disk instead.
+        // Keep the batch in the partition's in-memory buffer (its tail), from which it is sent to
+        // the followers. If the buffers of all partitions exceed their total limit, clear this
+        // partition's buffer. Its followers are then served from disk.
         if !leading.followers.is_empty() {
             let other_tails_bytes = self.tail_bytes - leading.tail.bytes();
             leading.tail.push(batch);

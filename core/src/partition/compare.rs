@@ -1,9 +1,9 @@
-//! A restarted replica compares its log with those of the other in-sync replicas before it leads
-//! (R7).
+//! Log comparison: before a restarted replica becomes leader, it compares its log with the logs of
+//! the other in-sync replicas (R7).
 //!
-//! SQLite silently drops the end of a corrupt write-ahead log, so a successful start does not prove
-//! that a log is complete. Any `min_isr` members of the ISR include one with an intact log. Source:
-//! Alagappan et al., Protocol-Aware Recovery (2018).
+//! The comparison is needed because SQLite silently drops the end of a corrupt write-ahead log. So
+//! a successful start does not prove that a log is complete. Among any `min_isr` members of the
+//! ISR, at least one has an intact log. Source: Alagappan et al., Protocol-Aware Recovery (2018).
 
 use super::replica::{Completeness, Duty};
 use super::summary::LogSummary;
@@ -16,16 +16,19 @@ use crate::peer::notice::{Compare, Decline, Notice, predates_notices};
 use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
-/// How long to wait for all ISR members to respond, in milliseconds. After that, the required
-/// number of members is enough. With `min_isr` 1, only the additional members can reveal that this
-/// replica lost records.
+/// How long a log comparison waits for responses from all ISR members, in milliseconds. After that,
+/// responses from the required minimum number of members are enough.
+///
+/// The wait matters if `min_isr` is 1. This replica alone then meets the minimum, but only another
+/// member's log can reveal that this replica has lost records.
 const ALL_MEMBERS_MS: u64 = 2_000;
-/// The interval at which comparison requests, and notices that decline leadership, are resent, in
-/// milliseconds. One millisecond is added for every [`PARTITIONS_PER_MS`] partitions.
+/// The base interval in milliseconds for resending log comparison requests, and for resending the
+/// notices with which this broker declines leadership. One millisecond is added for every
+/// [`PARTITIONS_PER_MS`] partitions that are being compared.
 const REPEAT_MS: u64 = 100;
 const PARTITIONS_PER_MS: usize = 10;
-/// The maximum number of partitions in a notice. It bounds the notice's size and the duration of
-/// the receiver's step.
+/// The maximum number of partitions in one log comparison message. This bounds the size of the
+/// message, and the time that the receiver needs to process it.
 const NOTICE_PARTITIONS_MAX: usize = 2_000;
 
 /// The partitions for which this broker was elected leader, but must compare logs before it leads.
@@ -39,8 +42,8 @@ pub(super) struct Comparisons {
 struct Comparison {
     leader_epoch: LeaderEpoch,
     since: Mono,
-    /// Summaries of the other members' logs, each with the broker epoch under which it was
-    /// reported.
+    /// Summaries of the other ISR members' logs. Each is stored with the sender's broker epoch, so
+    /// that it can be discarded if the sender restarts.
     logs: BTreeMap<BrokerId, (BrokerEpoch, LogSummary)>,
 }
 
@@ -75,8 +78,9 @@ impl Comparison {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
-            // Compare in the order of broker ids, so that every broker picks the same winner. The
-            // winner then also picks itself when it runs its own comparison.
+            // Iterate in the order of broker ids, so that every broker selects the same best log
+            // even if there is a tie. If this broker declines in favor of another broker, that
+            // broker's own comparison then selects its own log.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -101,8 +105,9 @@ fn lead_or_decline(own: &LogSummary, id: BrokerId, best: &LogSummary) -> Verdict
 }
 
 impl Replicas {
-    /// Returns whether this replica must compare logs before it leads. A comparison requires that
-    /// the other ISR members and all possible controllers support it.
+    /// Returns whether this replica must compare its log with the other ISR members before it
+    /// becomes leader. The comparison is skipped if any ISR member or voter runs a version that
+    /// does not support it.
     pub(super) fn must_compare(
         &self,
         partition: TopicPartition,
@@ -140,8 +145,8 @@ impl Replicas {
         self.review_comparisons();
     }
 
-    /// Ends the comparisons that can be decided, and requests the log summaries that the remaining
-    /// ones lack.
+    /// Completes each log comparison that has enough responses. For the other comparisons, requests
+    /// the missing log summaries from the ISR members.
     pub(super) fn review_comparisons(&mut self) {
         let requests = self.decide_all(self.comparisons.open.keys().copied().collect());
         for (to, terms) in requests {
@@ -184,8 +189,8 @@ impl Replicas {
                         updated.push(partition);
                     }
                 }
-                // Ignore the returned requests, because they were already sent to the other
-                // members.
+                // `decide_all` returns the log summaries that are still missing. Ignore them,
+                // because they have already been requested.
                 self.decide_all(updated);
             }
         }
@@ -202,8 +207,9 @@ impl Replicas {
             .get(&partition)
             .filter(|replica| !matches!(replica.duty, Duty::Offline))?;
 
-        // Adopt the new epoch first. Otherwise the previous leader could still commit a record that
-        // the requesting replica has acknowledged and then lost.
+        // Adopt the new leader epoch before reporting this log, so that this replica accepts no
+        // more records from the previous leader. Otherwise the previous leader could still commit a
+        // record that the new leader had acknowledged before its restart and then lost.
         if epoch > replica.log.leader_epoch {
             self.set_duty(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
@@ -213,8 +219,9 @@ impl Replicas {
         (replica.log.leader_epoch == epoch).then(|| replica.summary())
     }
 
-    /// Acts on the verdicts for these partitions. Returns the log summaries that each broker has
-    /// yet to report.
+    /// Evaluates the log comparisons of these partitions, and takes or declines leadership where a
+    /// comparison is complete. Returns, for each broker, the partitions whose log summaries are
+    /// still missing.
     fn decide_all(
         &mut self,
         partitions: Vec<TopicPartition>,
@@ -307,8 +314,9 @@ impl Replicas {
         ))
     }
 
-    /// Adopts the other members' high watermarks and log starts. The log start is included because
-    /// a write that this replica lost may have been a deletion of old records.
+    /// After a log comparison, raises this replica's high watermark and log start to those of the
+    /// other ISR members. The log start is included because the writes that this replica lost in
+    /// its restart may include a deletion of old records.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

@@ -1,11 +1,13 @@
-//! Leadership confirmation. A response from a leader's memory is valid only while no successor has
-//! taken over.
+//! Leadership confirmation. A response that a leader computes from its memory is valid only if no
+//! other broker has become leader in the meantime.
 //!
-//! The next leader is always a member of the maximal ISR, which includes pending additions because
-//! the controller may have accepted them. From the moment that it leads, the new leader rejects its
-//! predecessor's replication requests. So if every member accepts a replication request that was
-//! sent after a query arrived, this broker was still the leader when the query arrived. No clock is
-//! needed. This is Raft's ReadIndex, adapted to an ISR.
+//! The next leader is always a member of the maximal ISR. That is the ISR plus the replicas that
+//! the leader has requested to add, since the controller may already have added them. A new leader
+//! rejects the replication requests of its predecessor.
+//!
+//! So after a query arrives, the leader sends a replication request to every member of the maximal
+//! ISR. If all members accept it, this broker was still the leader when the query arrived. No clock
+//! is needed. This is Raft's ReadIndex, adapted to an ISR.
 
 use super::leader::{Confirming, Leading};
 use super::replica::Replica;
@@ -15,8 +17,8 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::rules::Weakening;
 
 impl Leading {
-    /// Returns whether a pending confirmation needs this member to accept a newer request than it
-    /// has so far.
+    /// Returns whether a pending leadership confirmation is still waiting for follower `id`. The
+    /// follower must accept a replication request that was sent after the confirmation started.
     pub(super) fn needs_proof(&self, id: BrokerId) -> bool {
         let newest_query = self.confirming.back();
         let is_unproven = newest_query.is_some_and(|query| self.proved_by(id) <= query.after);
@@ -29,7 +31,8 @@ impl Leading {
         progress.map_or(0, |progress| progress.proved)
     }
 
-    /// Returns whether a broker is in the maximal ISR.
+    /// Returns whether a broker could become the next leader: it is in the ISR, or this leader has
+    /// requested to add it to the ISR.
     pub(super) fn may_lead_next(&self, id: BrokerId) -> bool {
         let request = self.isr_request.as_ref();
         let is_joining = request.is_some_and(|request| request.adding.contains_key(&id));
@@ -85,10 +88,12 @@ impl Replicas {
         }
     }
 
-    /// Rejects an append because of the contents of this leader's log. The rejection is sent only
-    /// once leadership is confirmed, because a new leader's log may hold records that this log
-    /// lacks, including the rejected records. A producer that was wrongly informed that its records
-    /// were not stored would reuse their sequence numbers for other records.
+    /// Rejects an append because of the contents of this leader's log.
+    ///
+    /// The rejection is sent only after this broker has confirmed that it is still the leader. If
+    /// it has been replaced, the new leader's log may already contain the rejected records. The
+    /// producer would then wrongly believe that its records were not stored, and would reuse their
+    /// sequence numbers for other records.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
             self.out.rest.push(Action::Acked {

@@ -1,10 +1,11 @@
 //! Discards the records of a replica that has moved to another broker (T1).
 //!
-//! A leader may add a follower to the ISR based on an acknowledgement that the follower sent
-//! earlier, for example if the replica moves away and back before that leader notices. The follower
-//! must then still have the records that it acknowledged. Acknowledgements are valid only within
-//! their leader epoch. So the records are kept until an image both omits this replica and has a
-//! later leader epoch than any in which the replica was a follower.
+//! The records cannot be discarded immediately. The replica might be moved back before its leader
+//! notices the first move. The leader could then add it to the ISR because of an earlier
+//! acknowledgement, and the replica must still have the records that it acknowledged.
+//!
+//! An acknowledgement is valid only within its leader epoch. So the records are kept until an image
+//! omits this replica and also has a newer leader epoch than the replica has ever followed.
 
 use super::Replicas;
 use super::log::Log;
@@ -23,7 +24,8 @@ impl Replicas {
         let leader_epoch = replica.log.leader_epoch;
         let is_counted_on = entry.leader_epoch <= leader_epoch
             && !self.rules.without(Weakening::DiscardInSameEpoch);
-        // A partition that has lost its leader may need every remaining replica.
+        // Keep the records if a leader may still rely on them. Also keep them if the partition has
+        // no leader, because every remaining replica may be needed to recover it.
         if is_counted_on || entry.leader.is_none() || replica.log.end == 0 {
             return;
         }

@@ -37,7 +37,7 @@ impl Epochs {
     }
 
     /// Drops the epochs that end below `log_start`. The epoch of the record just before `log_start`
-    /// is kept, so that this log can still be compared with a log that has that record.
+    /// is kept, because it is needed to compare this log with a replica that still has that record.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
         let dropped = self.starts.len() - self.since(log_start).len();
         self.starts.drain(..dropped);

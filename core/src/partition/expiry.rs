@@ -1,9 +1,10 @@
-//! Enforces the limit on idempotent producers across all replicas of a broker. The producers that
-//! have been idle longest are evicted first.
+//! Enforces the limit on the number of idempotent producers that a broker tracks across all its
+//! replicas. The producers that have been idle longest are evicted first.
 //!
-//! Idle time is measured by counting this broker's writes, so no decision depends on a clock.
-//! Replicas of a partition may therefore evict a producer at different times. This matters only for
-//! a retried batch that is older than all batches that the broker still tracks.
+//! Idle time is measured in this broker's writes, so that no decision depends on a clock. As a
+//! result, the replicas of a partition may evict a producer at different times. That difference
+//! matters only if a producer retries a batch that is older than every batch that the broker still
+//! tracks.
 
 use super::Replicas;
 use super::producers::LastUse;
@@ -16,15 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// the limit does not stall.
 const EXPIRED_PER_WRITE_MAX: usize = 1_000;
 
-/// An index of the producers of all replicas. It is updated with every write, because each change
-/// of a log is written.
+/// An index of the idempotent producers of all replicas, used to choose which to evict. It is
+/// updated on every disk write. That keeps it current, because every change to a log causes a
+/// write.
 #[derive(Debug)]
 pub(super) struct Expiry {
     pub(super) bound: usize,
     pub(super) total: usize,
-    /// For each replica that has producers, their number and the replica's entry in `idlest`.
+    /// For each replica that tracks producers: the number of producers, and the key of the
+    /// replica's entry in `idlest`.
     counted: BTreeMap<TopicPartition, (usize, Option<LastUse>)>,
-    /// The next producer that each replica can evict.
+    /// For each replica, when its longest-idle evictable producer was last used. The first entry
+    /// identifies the replica that evicts next.
     idlest: BTreeSet<(LastUse, TopicPartition)>,
 }
 
@@ -46,8 +50,8 @@ impl Expiry {
             self.update(*partition, Some(replica));
         }
 
-        // The disk does not record which replicas have evicted a producer. Near the limit, any
-        // replica with records may have done so.
+        // Evictions are not recorded on disk. If the number of producers is near the limit, assume
+        // that every non-empty replica may have evicted producers before the restart.
         if self.total >= self.bound - self.bound / 10 {
             for replica in replicas.values_mut().filter(|replica| replica.log.end > 0) {
                 replica.log.producers.mark_incomplete();
@@ -81,8 +85,8 @@ impl Expiry {
 }
 
 impl Replicas {
-    /// Counts the producers of the staged write, and adds evictions to that write while the total
-    /// exceeds the limit.
+    /// Updates the producer counts of the partitions in the pending disk write. If the broker's
+    /// total exceeds the limit, evicts the longest-idle producers as part of that write.
     pub(super) fn expire_producers(&mut self) {
         for partition in self.writes.staged_partitions() {
             self.expiry.update(partition, self.replicas.get(&partition));

@@ -11,7 +11,7 @@ use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
 use std::borrow::Cow;
 
-/// What must be done to a log before an item's batches can be appended.
+/// What must be removed from a follower's log before the leader's batches can be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     Nothing,
@@ -20,8 +20,8 @@ enum Cut {
 }
 
 impl Replicas {
-    /// Handles a leader's request. The response is sent once everything that it acknowledges is
-    /// synced.
+    /// Handles a replication request from a leader. The response is sent only after all records
+    /// that it acknowledges are synced to disk.
     pub(super) fn receive(&mut self, id: RequestId, from: BrokerId, request: &ReplicateRequest) {
         let is_current = self.is_current(from, request);
 
@@ -34,8 +34,8 @@ impl Replicas {
                 ReplicateOutcome::Unknown
             };
 
-            // Even an item that adds nothing may acknowledge records of an earlier write that is
-            // not synced yet.
+            // Wait for the log's pending write even if this request added no records. The response
+            // may acknowledge records from an earlier request that are not synced yet.
             if matches!(outcome, ReplicateOutcome::Matched { .. })
                 && let Some(replica) = self.replicas.get(&item.partition)
             {
@@ -54,15 +54,19 @@ impl Replicas {
         }
     }
 
-    /// Returns whether the sender and the addressed receiver are both the currently registered
-    /// processes. An older process of the sender may no longer lead anything, and a request for an
-    /// older process of this broker was meant for a different log.
+    /// Returns whether a replication request was sent by the sender's current process, and is
+    /// addressed to this broker's current process.
+    ///
+    /// A process from before the sender's restart is no longer the leader of any partition. A
+    /// request for a process from before this broker's restart is based on an outdated view of this
+    /// broker's log.
     fn is_current(&self, from: BrokerId, request: &ReplicateRequest) -> bool {
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
             return false;
         };
 
-        // A newer sender is accepted, because this broker's image may lag.
+        // Also accept a sender whose broker epoch is newer than the epoch in the image, because
+        // this broker's image may be out of date.
         let sender = image.brokers.get(&from);
         let is_sender_current =
             sender.is_some_and(|entry| entry.broker_epoch <= request.from_epoch);
@@ -71,7 +75,8 @@ impl Replicas {
         (is_sender_current && is_receiver_current) || self.rules.without(Weakening::NoBrokerEpoch)
     }
 
-    /// Checks that an item comes from the partition's newest leader, and then follows it.
+    /// Handles one partition's part (an item) of a replication request. Checks that the sender is
+    /// the partition's newest leader, and then applies the item to the log.
     fn receive_item(&mut self, from: BrokerId, item: &ReplicateItem) -> ReplicateOutcome {
         let entry = self.entry(item.partition);
         let in_isr = entry.is_some_and(|entry| entry.isr.contains(&self.config.me));
@@ -87,7 +92,8 @@ impl Replicas {
             return ReplicateOutcome::Unknown;
         }
 
-        // A replaced leader must commit nothing more. The response makes it step down.
+        // Reject a leader with an outdated epoch, so that it cannot commit any more records. The
+        // `Fenced` response makes that leader step down.
         let known_epoch = replica.log.leader_epoch;
         let leads = replica.leading().is_some();
         let checks_epoch = leads || !self.rules.without(Weakening::IgnoreLeaderEpoch);
@@ -115,15 +121,17 @@ impl Replicas {
         self.follow(item, in_isr)
     }
 
-    /// Appends the new batches of an item from the current leader.
+    /// Applies one partition's part (an item) of a replication request from the current leader.
+    /// Appends the batches that this log does not have yet.
     fn follow(&mut self, item: &ReplicateItem, in_isr: bool) -> ReplicateOutcome {
         let rules = self.rules;
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // Until this process has responded, the leader starts its items at the log end that it
-            // had when it learned of this process. So this log is complete once it matches the
-            // leader's log up to `item.from`.
+            // The log may have lost records in a restart, and this is the first request from the
+            // current leader since then. In its first requests, the leader sets `item.from` to the
+            // log end that the leader had when it learned of this process. This log is therefore
+            // complete once it matches the leader's log up to `item.from`.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
 
@@ -135,9 +143,9 @@ impl Replicas {
             return self.refuse_other_records(item, offset);
         }
 
-        // The follower discards its log and starts over if the logs disagree and the leader has no
-        // older records to compare. This happens if this log ends before the leader's log start, or
-        // holds different records at that offset.
+        // If the logs disagree and the leader has no older records to compare, the follower must
+        // discard its log and start over. That happens when this log ends before the leader's log
+        // start, or holds different records at that offset.
         let logs_agree = agrees(log, item, rules);
         let starts_over = !logs_agree && item.from <= item.log_start;
         if !logs_agree && !starts_over {
@@ -146,14 +154,15 @@ impl Replicas {
 
         let has_lost_records = !replica.is_complete() && log.high_watermark < item.from;
         if starts_over && in_isr && !has_lost_records {
-            // An in-sync replica holds all committed records, so its log cannot end below the
-            // leader's log start. This image shows the replica as in sync, so either the image is
-            // stale or something is very wrong. In both cases, delete nothing.
+            // Refuse to discard the log of an in-sync replica. Such a replica holds all committed
+            // records, so its log should never end below the leader's log start. Either this
+            // broker's image is out of date and the replica is no longer in sync, or there is a
+            // serious bug. In both cases it is safer to delete nothing.
             return ReplicateOutcome::Unknown;
         }
 
-        // Skip what the log already holds. The leader resends an item whose response was lost, and
-        // only a real conflict may truncate the log.
+        // Skip the batches that the log already holds. The leader sends batches again if a response
+        // was lost, and such a retry must not truncate the log.
         let is_held = |batch: &&Batch| !starts_over && holds(log, batch, rules);
         let held = item.batches.iter().take_while(is_held).count();
         let mut new = Cow::from(&item.batches[held..]);
@@ -200,8 +209,8 @@ impl Replicas {
         ReplicateOutcome::Unknown
     }
 
-    /// Handles an item on a full volume. It appends no records, but applies the leader's deletions,
-    /// which free disk space.
+    /// Handles one partition's part of a replication request while the disk is full. No records are
+    /// appended, but the leader's deletions are applied, because they free disk space.
     fn follow_on_full_disk(
         &mut self,
         item: &ReplicateItem,
@@ -220,10 +229,12 @@ impl Replicas {
         ReplicateOutcome::Full
     }
 
-    /// Stages a cut of the log, followed by new batches.
+    /// Truncates or resets the log as `cut` specifies, and then appends the `new` batches. Both
+    /// changes are added to the pending disk write.
     fn append_from_leader(&mut self, partition: TopicPartition, cut: Cut, new: &[Batch]) {
-        // A write cuts the log before it appends. Batches that are already staged must therefore
-        // go into a write of their own, or they would survive the cut.
+        // Within one disk write, truncation is applied before appends. If the pending write already
+        // appends batches to this partition, issue it now. Otherwise those batches would be written
+        // after the truncation that should remove them.
         if cut != Cut::Nothing && self.writes.appends(partition) {
             self.issue_write();
         }
@@ -253,8 +264,9 @@ impl Replicas {
         }
 
         for batch in new {
-            // A gap batch whose beginning was cut off still carries the receipts of the removed
-            // part. This log already holds that part, so skip those receipts.
+            // Store the batch's idempotency key receipts, except those below the batch's first
+            // offset. Such receipts occur when the start of a gap batch (a placeholder for
+            // compacted records) was cut off because this log already holds those offsets.
             for receipts in batch.receipts() {
                 if receipts.base_offset >= batch.base_offset() {
                     let stored = self.receipts.enter(self.now, partition, receipts.clone());
@@ -265,16 +277,16 @@ impl Replicas {
         }
     }
 
-    /// Acknowledges the range that the item showed to match, and adopts the leader's high watermark
-    /// and log start.
+    /// Acknowledges the records up to the end of the item's batches, which are now known to match
+    /// the leader's log. Also adopts the leader's high watermark and log start.
     fn acknowledge_item(&mut self, item: &ReplicateItem) -> ReplicateOutcome {
         let Some(replica) = self.replicas.get_mut(&item.partition) else {
             return ReplicateOutcome::Unknown;
         };
         let log = &mut replica.log;
 
-        // Do not acknowledge this log's own end. After the matched range, it may hold uncommitted
-        // records from an older leader.
+        // Acknowledge only up to the end of the leader's batches, not up to the end of this log.
+        // Beyond those batches, this log may hold uncommitted records from an older leader.
         let verified_end = item.batches.last().map_or(item.from, Batch::end_offset);
         let match_end = if self.rules.without(Weakening::AckOwnLogEnd) {
             log.end
@@ -282,7 +294,8 @@ impl Replicas {
             verified_end
         };
 
-        // For the same reason, only matched records count as committed.
+        // Do not advance the high watermark beyond the records that are known to match the leader's
+        // log. Later records in this log may be uncommitted records from an older leader.
         let committed = item.high_watermark.min(verified_end);
         if committed > log.high_watermark {
             log.high_watermark = committed;
@@ -330,9 +343,9 @@ fn is_contiguous(item: &ReplicateItem) -> bool {
     true
 }
 
-/// Checks whether records that this log has already trimmed were replaced on the leader. If so,
-/// returns an offset below this log's start at which the leader has a record of a newer epoch. All
-/// trimmed records were committed, so only an unclean election can have replaced them.
+/// Checks whether the leader has different records at offsets that this log has already deleted
+/// from its start. If so, returns one such offset, at which the leader's record has a newer epoch.
+/// This can happen only after an unclean election, because the deleted records were all committed.
 fn replaced_offset(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
@@ -349,12 +362,15 @@ fn replaced_offset(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     item.batches.iter().find(replaces).map(Batch::base_offset)
 }
 
-/// Returns whether this log equals the leader's log below the item's batches.
+/// Returns whether this log matches the leader's log below `item.from`, where the leader's batches
+/// start.
 ///
-/// If two logs have the same epoch at an offset, they have the same record there and the same
-/// records before it. All records below this log's start or high watermark are committed, and
-/// therefore equal to the leader's. If the leader has deleted its earlier records, that proves
-/// nothing about the records that this log holds at those offsets.
+/// It is enough to compare the epoch of the record before `item.from`. If two logs have the same
+/// epoch at an offset, they have the same records up to and including that offset.
+///
+/// Records below this log's start or high watermark are committed, so they always match the
+/// leader's records. Later records cannot be assumed to match, even if the leader has already
+/// deleted its own records at those offsets.
 fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
     if item.from > log.end {
         return false;
@@ -364,13 +380,15 @@ fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
     }
 
     match item.prev_epoch {
-        // The leader has deleted the previous record, and no longer knows its epoch.
+        // Epoch 0 means that the leader has deleted the record before `item.from`, and no longer
+        // knows its epoch. The logs are then known to match only if that record is committed.
         LeaderEpoch(0) => item.from <= log.high_watermark,
         known => log.epochs.epoch_at(item.from - 1) == Some(known),
     }
 }
 
-/// Returns where the newest epoch that both logs may share ends in this log.
+/// Returns the response for a log that does not match the leader's log. It names the newest leader
+/// epoch that both logs may have in common, and the offset at which that epoch ends in this log.
 fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     if rules.without(Weakening::NoEpochSearch) {
         return ReplicateOutcome::Diverged {
@@ -386,9 +404,9 @@ fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     ReplicateOutcome::Diverged { epoch, end_offset }
 }
 
-/// Returns whether the log already holds the batch. It is enough to check the epochs of the first
-/// and last record. An epoch has only one writer, so two logs with the same epoch at an offset hold
-/// the same batch there.
+/// Returns whether the log already holds the batch. It is enough to compare the leader epochs at
+/// the batch's first and last offsets. Only one leader writes in each epoch, so two logs with the
+/// same epoch at an offset hold the same batch there.
 fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
     if batch.end_offset() > log.end {
         return false;
@@ -403,9 +421,9 @@ fn holds(log: &Log, batch: &Batch, rules: Rules) -> bool {
     has_same_epoch(first) && has_same_epoch(last)
 }
 
-/// Returns the part of a gap batch that the log lacks, if the log already covers the earlier part
-/// of the gap's offsets. In this log, that earlier part may still hold the original, uncompacted
-/// batches.
+/// If this log ends partway through the offsets of a gap batch, returns the rest of that batch. A
+/// gap batch is the placeholder for records that the leader has compacted away. This log may still
+/// hold the original records for the first part of the gap.
 fn missing_part_of_gap(log: &Log, gap: &Batch) -> Option<Batch> {
     let (epoch, end) = log.epochs.newest_up_to(gap.leader_epoch(), log.end)?;
     let ends_inside = gap.base_offset() < end && end < gap.end_offset();
@@ -416,16 +434,16 @@ fn missing_part_of_gap(log: &Log, gap: &Batch) -> Option<Batch> {
     Some(gap.clone().keeping_receipts(|gap| gap.gap_from(end)))
 }
 
-/// Returns what must be removed before the first new batch can be appended. Fails with the
-/// conflicting offset if the removal would violate R5.
+/// Returns what must be removed from the log before the batch `first` can be appended. Fails with
+/// the batch's offset if that would remove records below the high watermark, which R5 forbids.
 fn cut_for(log: &Log, first: &Batch) -> Result<Cut, Offset> {
     let base_offset = first.base_offset();
     if base_offset == log.end {
         return Ok(Cut::Nothing);
     }
     if log.is_empty() {
-        // The log is empty, so a reset loses nothing. The log then starts at one of the leader's
-        // batches.
+        // The log is empty, so nothing is lost by restarting it at the first offset of the leader's
+        // batch.
         return Ok(Cut::Reset(base_offset));
     }
     if base_offset < log.high_watermark {

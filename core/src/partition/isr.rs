@@ -13,8 +13,9 @@ use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Replicas {
-    /// Updates a led partition whose state has changed. Returns how many publishes it acknowledged
-    /// that had waited for followers.
+    /// Updates the high watermark, the pending acknowledgements and the ISR of a partition that
+    /// this broker leads. Returns the number of publishes that were acknowledged after waiting for
+    /// followers.
     pub(super) fn settle(&mut self, partition: TopicPartition) -> usize {
         let me = self.config.me;
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
@@ -45,7 +46,9 @@ impl Replicas {
         }
         self.tail_bytes = other_tails_bytes + leading.tail.bytes();
 
-        // A batch that is not in memory can be read for a follower only once it is synced.
+        // Check whether any follower lacks records that are now synced. Such a follower may have
+        // been waiting for the sync, because a batch that is no longer in memory can only be read
+        // from disk.
         let has_records_to_send = leading
             .followers
             .values()
@@ -60,16 +63,18 @@ impl Replicas {
 
         self.respond_to_confirmed(partition);
 
-        // Request ISR changes after the high watermark has advanced. Otherwise a follower could
-        // join while it lacks records that can be committed without it, and would hold the high
-        // watermark back.
+        // Advance the high watermark before deciding on ISR changes, because a follower may join
+        // the ISR once it has reached the high watermark. With an outdated value, a follower that
+        // is still behind could join, and would delay records that could have been committed
+        // without it.
         self.request_isr_change(partition, false);
         self.wake_awaited(partition);
         acknowledged
     }
 
-    /// Wakes the followers whose response is needed. Must run after `request_isr_change`, because a
-    /// member that is being added must confirm leadership too.
+    /// Schedules a replication request to each follower from which the leader needs a response.
+    /// Must run after `request_isr_change`, because a follower that is being added to the ISR must
+    /// also respond before leadership counts as confirmed.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
@@ -84,18 +89,22 @@ impl Replicas {
         }
     }
 
-    /// Returns the time since which a follower must have responded in order to join the ISR.
+    /// Returns the start of the recent period in which a follower must have responded to be allowed
+    /// to join the ISR.
     pub(super) fn heard_since(&self) -> Mono {
         self.now.saturating_sub(self.lag_ms_max())
     }
 
-    /// Returns how long an ISR member may lag, in milliseconds. The health monitor's allowance for
-    /// a slow sync is added six times, because a large commit takes six syncs.
+    /// Returns how long an ISR member may lag, in milliseconds. While disks are slow, the limit is
+    /// extended by six times the health monitor's `allowance_ms`. That value estimates one disk
+    /// sync, and a large commit needs six syncs.
     pub(super) fn lag_ms_max(&self) -> u64 {
         self.ms(super::LAG_MS) + 6 * self.health.allowance_ms
     }
 
-    /// Adopts the health monitor's conclusions. Impaired brokers may have to leave ISRs.
+    /// Stores the health monitor's latest assessment. If the set of impaired brokers has changed,
+    /// all partitions that this broker leads are rechecked, because impaired brokers may have to
+    /// leave their ISRs.
     pub(super) fn apply_health(&mut self, health: Assessment) {
         if health.impaired != self.health.impaired {
             let led = self
@@ -134,8 +143,8 @@ impl Replicas {
             return;
         }
 
-        // The controller may still accept an earlier request, so the members that it adds keep
-        // counting for the high watermark.
+        // Carry over the members that the pending request adds. The controller may still accept
+        // that request, so the high watermark must continue to wait for those members.
         let pending = leading.isr_request.take();
         let mut adding = match &pending {
             Some(pending) => pending.adding.clone(),
@@ -146,9 +155,10 @@ impl Replicas {
         let wanted = wanted.and_then(|wanted| registered_isr(leading, me, own_epoch, &wanted));
         let isr = match (wanted, pending) {
             (Some(isr), _) => isr,
-            // No change is needed any more, but the controller may still accept the pending
-            // request. Withdraw the request if it would be rejected now. Either way, keep sending
-            // until the outcome is known.
+            // The ISR no longer needs to change, but the controller may already have received the
+            // pending request. Keep sending a request until its outcome is known. If the controller
+            // would now reject the pending request, withdraw it by requesting the current ISR
+            // instead.
             (None, Some(pending)) if shrinks_early || !adding.is_empty() => {
                 let committed = registered_isr(leading, me, own_epoch, &leading.isr);
                 let withdrawal = committed.filter(|_| pending.is_unusable);
@@ -258,8 +268,9 @@ impl Replicas {
         self.arm_lag();
     }
 
-    /// Persists the high watermarks that have moved. After a restart, committed records above the
-    /// persisted high watermark are invisible at first, and this keeps their number small.
+    /// Writes the high watermarks that have advanced to disk. After a restart, committed records
+    /// above the stored high watermark are temporarily unreadable, so regular writes keep the
+    /// number of such records small.
     pub(super) fn persist_due(&mut self, at: Mono) {
         if self.persist_at != Some(at) {
             return;
@@ -270,7 +281,8 @@ impl Replicas {
             if let Some(replica) = self.replicas.get_mut(&partition)
                 && replica.log.high_watermark > replica.log.high_watermark_written
             {
-                // Every write stores the high watermark, so an empty change is enough.
+                // Add an otherwise empty write for this replica. That is enough, because every
+                // write stores the high watermark.
                 self.writes.stage(partition, &mut replica.log);
             }
         }

@@ -1,10 +1,13 @@
-//! Keep-alives. There is one for each link, however many partitions share the link.
+//! Keep-alives from a leader to its followers. One keep-alive is sent per link between two brokers,
+//! regardless of how many partitions use the link.
 //!
-//! A follower never depends on a keep-alive for updates. A partition sends an item immediately when
-//! it has new records, a new high watermark, a new log start, a new registration or a leadership
-//! confirmation. A keep-alive only detects two things: that the connection is broken, or that this
-//! leader was replaced while it was cut off from the controller. It is an ordinary item without
-//! batches, for a different partition each time.
+//! Keep-alives are not needed to deliver updates. A leader sends a request immediately when a
+//! partition has new records, a new high watermark or a new log start, when a follower registers
+//! again, or when leadership must be confirmed.
+//!
+//! A keep-alive only detects that the connection is broken, or that this leader was replaced while
+//! it was cut off from the controller. It is an ordinary replication request without batches, and
+//! names a different partition each time.
 
 use super::Replicas;
 use super::replica::Replica;
@@ -13,16 +16,18 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 
 /// The interval between requests on an idle link.
 const KEEP_ALIVE_MS: u64 = 500;
-/// How long this broker's image may lack a leader epoch that a follower reported, in milliseconds.
-/// After that, the followers of all led partitions are probed. It equals one heartbeat interval.
+/// How long to wait for a new image after a follower has reported a newer leader epoch, in
+/// milliseconds. If the image still lacks that epoch afterwards, this broker sends a request to the
+/// followers of all partitions that it leads, to learn whether it was replaced there too. The value
+/// equals one heartbeat interval.
 const IMAGE_GRACE_MS: u64 = 250;
 
 /// The state of the `KeepAlive` and `Replaced` timers. At most one of each is pending at a time.
 #[derive(Debug, Default)]
 pub(super) struct KeepAlive {
     pub(super) armed: bool,
-    /// A newer leader epoch that a follower reported, and that should appear in the image within
-    /// the grace period.
+    /// A partition for which a follower has reported a newer leader epoch, and that epoch. The
+    /// epoch is expected to appear in this broker's image within `IMAGE_GRACE_MS`.
     newer_epoch: Option<(TopicPartition, LeaderEpoch)>,
 }
 
@@ -35,7 +40,8 @@ impl Replicas {
         }
     }
 
-    /// Sends one item over every idle link.
+    /// Sends a keep-alive over every idle link. A keep-alive is a replication request for one
+    /// partition, without batches.
     pub(super) fn keep_alive_due(&mut self) {
         let idle = self.links.iter_mut().filter(|(_, link)| link.is_idle());
         let probes: Vec<_> = idle
@@ -58,9 +64,12 @@ impl Replicas {
         }
     }
 
-    /// Probes the followers of every led partition if the image still lacks the newer epoch. All
-    /// partitions are probed because a broker that receives no images gets fenced, and then loses
-    /// the leadership of all its partitions at once.
+    /// Runs some time after a follower has reported a newer leader epoch. If the image still lacks
+    /// that epoch, sends a request to the followers of every partition that this broker leads.
+    ///
+    /// All partitions are checked because this broker is probably cut off from the controller. The
+    /// controller fences such a broker, and replaces it as the leader of all its partitions at
+    /// once.
     pub(super) fn replaced_due(&mut self) {
         let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {
             return;
@@ -79,7 +88,7 @@ impl Replicas {
         }
     }
 
-    /// Sends a follower an item even if nothing has changed.
+    /// Sends a follower a replication request for this partition, even if nothing has changed.
     fn probe(&mut self, partition: TopicPartition, id: BrokerId) {
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         if let Some(progress) = led.and_then(|(_, leading)| leading.followers.get_mut(&id)) {

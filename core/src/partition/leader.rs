@@ -28,9 +28,11 @@ pub(super) struct Leading {
     pub(super) followers: BTreeMap<BrokerId, Progress>,
     pub(super) isr_request: Option<IsrRequest>,
     pub(super) tail: Tail,
-    /// Publishes that wait for the high watermark, in log order.
+    /// The `acks=all` publishes, in log order. Each is acknowledged once the high watermark has
+    /// passed its records.
     pub(super) waiting_all: VecDeque<Waiting>,
-    /// Publishes that wait for the leader's own disk, in log order.
+    /// The `acks=leader` publishes, in log order. Each is acknowledged once the leader has synced
+    /// its records to disk.
     pub(super) waiting_leader: VecDeque<Waiting>,
     /// Queries that wait for a leadership confirmation, in order of arrival.
     pub(super) confirming: VecDeque<Confirming>,
@@ -44,19 +46,22 @@ pub(super) struct Waiting {
     pub(super) appended: Appended,
 }
 
-/// A response that is held until it is known whether this broker still leads.
+/// A response that is held until the followers have confirmed that this broker is still the leader.
 #[derive(Debug)]
 pub(super) struct Confirming {
-    /// The number of the last replication request that was sent before the query arrived.
+    /// The number of the last replication request that was sent before this confirmation started.
+    /// Only responses to later requests confirm leadership.
     pub(super) after: u64,
     pub(super) ticket: Ticket,
-    /// Why a publish is rejected. `None` for a plain leadership confirmation.
+    /// The error to return to a rejected publish once leadership is confirmed. `None` if the caller
+    /// requested only the confirmation.
     pub(super) refusal: Option<AppendError>,
 }
 
 impl Confirming {
-    /// Builds the response. If this broker no longer leads, a rejected publisher gets `NotLeader`,
-    /// so that it retries at the current leader.
+    /// Builds the response. `leads` is whether this broker is still the leader. If it is not, a
+    /// rejected publish gets `NotLeader` instead of the original error, so that the client retries
+    /// at the current leader.
     pub(super) fn response(self, leads: bool, leader: Option<BrokerId>) -> Action {
         let Self {
             ticket, refusal, ..
@@ -75,14 +80,15 @@ impl Confirming {
     }
 }
 
-/// A pending ISR change request, whose outcome no image has shown yet.
+/// An ISR change request that was sent to the controller. It is pending until an image shows
+/// whether it was accepted.
 #[derive(Debug)]
 pub(super) struct IsrRequest {
     /// All requested members, with their broker epochs at the time of the request.
     pub(super) isr: Vec<(BrokerId, BrokerEpoch)>,
-    /// All brokers that a request at this `part_epoch` would add, including earlier requests that
-    /// the current one replaced. The controller may still accept any of these requests, but at most
-    /// one.
+    /// The brokers that this request would add to the ISR, plus those of any earlier requests with
+    /// the same `part_epoch`. The controller may still accept any one of these requests, so all
+    /// these brokers may become ISR members.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
     /// Whether the controller would reject the current request.
     pub(super) is_unusable: bool,
@@ -97,15 +103,15 @@ pub(super) struct Criteria<'a> {
     pub(super) lag_ms_max: u64,
     /// A follower can join only if it has responded since this time.
     pub(super) heard_since: Mono,
-    /// Brokers that are far slower than their peers. They would delay every commit, so they stay in
-    /// the ISR only if there are too few other members.
+    /// Brokers that are far slower than their peers. They would delay every commit, so they are
+    /// removed from the ISR unless too few members would remain.
     pub(super) impaired: &'a BTreeSet<BrokerId>,
 }
 
 /// The leader's view of one follower's progress.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The broker epoch of the process that `matched` refers to.
+    /// The broker epoch of the follower's process. `matched` is valid only for that process.
     pub(super) registration: Option<BrokerEpoch>,
     /// Whether the image shows the follower as fenced.
     pub(super) fenced: bool,
@@ -115,35 +121,39 @@ pub(super) struct Progress {
     pub(super) matched: Option<Offset>,
     /// The follower's synced log is known to start at or after this offset.
     pub(super) log_start: Offset,
-    /// The number of the newest request that the follower accepted from this leader, or 0 for none.
+    /// The number of the newest replication request that the follower accepted from this leader, or
+    /// 0 for none. Used to confirm leadership.
     pub(super) proved: u64,
-    /// The offset at which the next item starts. It is a batch boundary of the leader's log.
+    /// The offset from which the next replication request to this follower starts. It is a batch
+    /// boundary in the leader's log.
     pub(super) next: Offset,
     pub(super) load: Load,
-    /// The bounds that the follower last acknowledged. `None` causes an item to be sent even if
-    /// nothing has changed.
+    /// The leader's log start and high watermark in the last request that the follower
+    /// acknowledged. `None` forces a request to be sent even if nothing has changed.
     pub(super) bounds: Option<Bounds>,
-    /// When the follower last acknowledged an item. An unresponsive follower does not join the ISR,
-    /// even if it lacks no records.
+    /// When the follower last acknowledged a replication request for this partition. A follower
+    /// that has not responded recently does not join the ISR, even if it has all records.
     pub(super) matched_at: Option<Mono>,
     /// Nothing is sent to the follower before this time.
     pub(super) hold_until: Mono,
     pub(super) lag: Option<Lag>,
-    /// Whether the follower has already been reported for losing committed records.
+    /// Whether the leader has already reported that this follower lost committed records. The loss
+    /// is reported only once.
     pub(super) has_lost_records: bool,
 }
 
-/// The bounds of the leader's log, which every item carries.
+/// The leader's log start and high watermark, which are sent to the follower in every replication
+/// request for the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) log_start: Offset,
     pub(super) high_watermark: Offset,
 }
 
-/// Where the batches of the next item come from.
+/// The state of the disk read that supplies a follower's next batches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Load {
-    /// The batches come from memory, or there are none.
+    /// No disk read is needed. The batches are in memory, or there are none to send.
     #[default]
     No,
     /// A disk read from this offset is in progress.
@@ -152,7 +162,8 @@ pub(super) enum Load {
     Ready(VecDeque<Batch>),
 }
 
-/// How long a member has lagged. The timer pauses while the leader itself causes the delay.
+/// A timer that measures how long an ISR member has been behind the leader. It is paused while the
+/// leader itself causes the delay, such as during a disk read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Lag {
     pub(super) before: u64,
@@ -205,8 +216,8 @@ impl Progress {
         }
     }
 
-    /// Drops the batches that were loaded from disk and that the follower already has. Returns
-    /// `true` if no loaded batches remain as a result.
+    /// Drops the batches that were read from disk for the follower and that it has now
+    /// acknowledged. Returns `true` if this used up all the batches that were read.
     pub(super) fn drop_loaded(&mut self) -> bool {
         let Load::Ready(batches) = &mut self.load else {
             return false;
@@ -226,9 +237,10 @@ impl Progress {
         used_up
     }
 
-    /// Stops a member's lag timer if the member has reached the log end that the leader had when it
-    /// sent the request (`was_caught_up`). If more records have been appended since, the timer
-    /// restarts.
+    /// Updates an ISR member's lag timer after a response. `was_caught_up` means that the member
+    /// has reached the log end that the leader had when it sent the request. The timer is then
+    /// stopped if the member has also reached the current log end (`is_caught_up`), and is
+    /// restarted from zero otherwise.
     pub(super) fn update_lag(&mut self, was_caught_up: bool, is_caught_up: bool, steady: u64) {
         if self.lag.is_some() && was_caught_up {
             self.lag = (!is_caught_up).then_some(Lag::running_since(steady));
@@ -288,10 +300,12 @@ impl Leading {
 
     /// Computes the new high watermark, which is never below the current one (R3).
     ///
-    /// It is the minimum log end over the maximal ISR. So every member holds all committed records,
-    /// whether the controller elects the next leader from the committed ISR or from the requested
-    /// ISR. The high watermark does not advance while the committed ISR has fewer than `min_isr`
-    /// members, because losing `min_isr - 1` volumes must not lose a committed record (R1).
+    /// It is the lowest log end among the ISR members and the replicas that the leader has
+    /// requested to add to the ISR. The next leader therefore holds all committed records, whether
+    /// or not the controller accepts that request.
+    ///
+    /// The high watermark does not advance while the ISR has fewer than `min_isr` members. This
+    /// ensures that a committed record survives the loss of `min_isr - 1` volumes (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
         let isr_size = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
         let needed = if rules.without(Weakening::CommitBelowMinIsr) {
@@ -300,8 +314,9 @@ impl Leading {
             self.min_isr.max(1)
         };
 
-        // The records that this leader inherited become committed in its epoch, so that epoch must
-        // be stored on its disk first (R7).
+        // Wait until this leader's disk records that its log is verified in the current epoch (R7).
+        // Advancing the high watermark commits records from earlier epochs, and a log comparison
+        // after a restart must know in which epoch that happened.
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if isr_size < needed || is_verifying {
             return log.high_watermark;
@@ -320,7 +335,8 @@ impl Leading {
         for member in maximal_isr.filter(|member| **member != me) {
             let progress = self.followers.get(member);
             let Some(matched) = progress.and_then(|progress| progress.matched) else {
-                // Nothing is known about this member's log yet.
+                // It is not known yet how much of the log this member has, so the high watermark
+                // cannot advance.
                 return log.high_watermark;
             };
             end = end.min(matched);
@@ -366,8 +382,8 @@ impl Leading {
             Acks::None => return Some(waiting),
         };
 
-        // This almost always inserts at the back. Only a duplicate can be earlier in the log than
-        // other waiting publishes.
+        // Keep the queue in log order. A new publish belongs at the back. Only a duplicate can
+        // belong earlier, because it waits for the offsets of its original records.
         let later = queue
             .iter()
             .rev()
@@ -377,10 +393,12 @@ impl Leading {
         None
     }
 
-    /// Returns whether a follower outside the ISR holds every record that may be committed. That
-    /// includes the records that this leader has committed, and all records that earlier leaders
-    /// may have committed. A new leader's high watermark can be lower than an earlier leader's, so
-    /// the follower must also reach `epoch_start`, which covers all those records.
+    /// Returns whether a follower may join the ISR. It must hold every record that this leader or
+    /// an earlier leader may have committed.
+    ///
+    /// Reaching the high watermark is not enough, because a new leader's high watermark can be
+    /// lower than its predecessor's. So the follower must also reach `epoch_start`, the log end at
+    /// which this leader took over.
     fn may_join(&self, id: BrokerId, log: &Log, heard_since: Mono, rules: Rules) -> bool {
         let Some(progress) = self.followers.get(&id) else {
             return false;
@@ -402,9 +420,9 @@ impl Leading {
         progress.active && has_records && has_responded && has_trimmed
     }
 
-    /// Returns whether a follower must respond to an item even if nothing has changed. That is
-    /// needed to confirm leadership, or to show that the follower is still alive before it joins
-    /// the ISR.
+    /// Returns whether the leader needs a response from a follower even if there is nothing new to
+    /// replicate. A response is needed to confirm leadership, or to show that a follower outside
+    /// the ISR is alive and may join.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
         if self.needs_proof(id) {
             return true;
@@ -416,16 +434,19 @@ impl Leading {
         !self.isr.contains(&id) && self.followers.get(&id).is_some_and(is_overdue)
     }
 
-    /// Returns whether a follower's catch-up may be throttled, which is the case if no publisher
-    /// waits for it.
+    /// Returns whether a follower's catch-up may be throttled. That is allowed only if no publish
+    /// depends on the follower: the follower is neither in the ISR nor being added, and the ISR has
+    /// enough live members without it.
     pub(super) fn is_throttled(&self, id: BrokerId) -> bool {
         !self.may_lead_next(id) && self.alive >= self.min_isr
     }
 
-    /// Returns the ISR to request, if it differs from the committed one.
+    /// Returns the ISR that the leader should request from the controller, or `None` if the current
+    /// ISR needs no change.
     ///
-    /// At least `min_isr` members must remain (the ISR floor of KIP-966 in its simplest form). Dead
-    /// members stay and block commits, rather than leaving records with too few replicas.
+    /// The ISR never shrinks below `min_isr` members (the ISR floor of KIP-966 in its simplest
+    /// form). At that size, even a dead member stays in the ISR. It then blocks commits, which is
+    /// safer than committing records with too few replicas.
     pub(super) fn wanted_isr(
         &self,
         log: &Log,
@@ -467,15 +488,16 @@ impl Leading {
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
 
-        // Keep a lagging member if the remaining members could not commit without it either. In
-        // that case the fault may lie with this leader, and every follower is a possible successor.
+        // Remove a lagging member only if the remaining members could commit records without it. If
+        // they are lagging too, this leader may be at fault. All followers should then stay in the
+        // ISR, so that any of them can replace the leader.
         let mut lagging = self.lagging(steady, lag_ms_max);
         lagging.retain(|id| {
             commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
         });
 
-        // A fenced member would cause the whole request to be rejected, so remove it if at least
-        // `min_isr` members remain.
+        // A request that adds members is rejected if it also lists a fenced member. So when adding
+        // members, remove the fenced ones, provided that at least `min_isr` members remain.
         let fenced = self
             .followers
             .iter()
@@ -499,22 +521,23 @@ impl Leading {
         (wanted != self.isr).then_some(wanted)
     }
 
-    /// Learns from an image the outcome of a pending ISR change request, or that the request can
-    /// never succeed.
+    /// Updates the leader's ISR state from a new image. The image may show the outcome of a pending
+    /// ISR change request, or show that the request can never succeed.
     ///
-    /// The controller rejects a request unless its `part_epoch` matches the image, and every broker
-    /// that it adds is active and registered with the stated broker epoch. A request can wait in
-    /// the controller's inbox for any length of time, so an added member counts as part of the
-    /// maximal ISR until one of these happens:
+    /// The controller accepts a request only if two conditions hold. The request's `part_epoch`
+    /// must match the image, and every broker that it adds must be active and registered with the
+    /// stated broker epoch. A request can wait in the controller's inbox for any length of time. So
+    /// the leader treats a broker that it requested to add as a possible ISR member until one of
+    /// the following happens:
     ///
     /// - The image has a new `part_epoch`.
-    /// - The `part_epoch` is unchanged, but the member has registered again. No request that adds
-    ///   it was applied before this image, and none can be applied later, because broker epochs are
-    ///   never reused.
+    /// - The `part_epoch` is unchanged, but the broker has registered again. The unchanged
+    ///   `part_epoch` shows that no request has been applied yet. No request that adds the broker
+    ///   can be applied later, because broker epochs are never reused.
     ///
-    /// It is not enough that the image shows the member as fenced. A controller may unfence it
-    /// under the same registration before it reads the request. In that case the leader withdraws
-    /// the request by requesting the committed ISR itself. That advances `part_epoch` and
+    /// It is not enough that the image shows the broker as fenced, because the controller may
+    /// unfence the broker before it reads the request. If the broker is fenced, the leader
+    /// withdraws its request by requesting the current ISR again. That advances `part_epoch`, which
     /// invalidates all older requests.
     pub(super) fn learn(&mut self, entry: &PartitionEntry, min_isr: u32, image: &Image) {
         self.min_isr = min_isr;
@@ -567,17 +590,20 @@ impl Leading {
     }
 }
 
-/// Returns the offset up to which a follower's log may match the leader's (KIP-101, KIP-279).
-/// `epoch` is the follower's newest epoch that is not above the one in the request, and
-/// `end_offset` is where that epoch ends in the follower's log. The result is always a batch
-/// boundary of the leader's log.
+/// Returns the offset up to which a follower's log may match the leader's log (KIP-101, KIP-279).
+/// The result is always a batch boundary in the leader's log.
 ///
-/// - If the leader also has records of `epoch`, one broker wrote them all, so the logs match up to
-///   the lower of the two ends. Batches keep their boundaries, so the follower's end is also a
-///   batch boundary on the leader, or lies in a gap.
-/// - Otherwise, all the follower's records of `epoch` conflict, and the search continues from the
-///   end of the leader's next older epoch. The follower's `end_offset` may be inside one of the
-///   leader's batches, and is not used.
+/// `epoch` and `end_offset` come from the follower's response. `epoch` is the follower's newest
+/// leader epoch that does not exceed the request's `prev_epoch`. `end_offset` is where `epoch` ends
+/// in the follower's log.
+///
+/// - If the leader also has records of `epoch`, the logs match up to the lower of the two end
+///   offsets of that epoch, because a single broker wrote all of its records. Replication preserves
+///   batch boundaries. So the follower's end offset is also a batch boundary in the leader's log,
+///   unless it lies in a gap that compaction left.
+/// - Otherwise, all of the follower's records of `epoch` conflict with the leader's log. The search
+///   continues from the end of the leader's next older epoch. `end_offset` is not used, because it
+///   may lie inside one of the leader's batches.
 pub(super) fn agreement(log: &Log, epoch: LeaderEpoch, end_offset: Offset) -> Offset {
     match log.epochs.newest_up_to(epoch, log.end) {
         Some((found, end)) if found == epoch => end.min(end_offset).max(log.start),

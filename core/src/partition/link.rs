@@ -21,11 +21,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub(super) struct Link {
     /// The partitions that this broker leads and that have a replica on the other broker.
     pub(super) led: Turns,
-    /// Partitions that may have something to send. Any code that gives a partition something to
-    /// send must add the partition here, because no timer checks for unsent data.
+    /// The partitions that may have data to send over this link. Code that creates such data must
+    /// add the partition here, because nothing else checks for unsent data.
     pub(super) queue: Turns,
-    /// Partitions whose only update is a new high watermark. If a commit is imminent, the update is
-    /// sent with that commit's records, because a separate request would delay those records.
+    /// The partitions whose only update for the follower is a new high watermark. If new records
+    /// are about to be replicated, the update waits and is sent with them. A separate request would
+    /// occupy the link and delay those records.
     deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
     /// Nothing is sent before this time. The backoff grows while the broker does not respond.
@@ -36,11 +37,11 @@ pub(super) struct Link {
     /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
     /// leader epoch in which the read was requested.
     pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// Partitions that need a free slot in `loads` urgently, because their publishers are waiting
-    /// for this follower.
+    /// The partitions that are waiting to start a disk read (a slot in `loads`) and have priority,
+    /// because publishes cannot be acknowledged until this follower catches up.
     pub(super) wait_urgent: Turns,
-    /// The partitions that need a free slot in `loads` but are not urgent. They must also wait for
-    /// the throttle.
+    /// The partitions that are waiting to start a disk read (a slot in `loads`) and have no
+    /// priority. They must also wait while the catch-up throttle is paused.
     pub(super) wait_throttled: Turns,
     pub(super) throttle: Throttle,
 }
@@ -57,7 +58,8 @@ struct Outstanding {
     catch_up_bytes: usize,
 }
 
-/// The data of a sent item that the leader needs to interpret its outcome.
+/// What the leader remembers about one partition in a replication request, in order to interpret
+/// the follower's response.
 #[derive(Debug, Clone, Copy)]
 struct Sent {
     partition: TopicPartition,
@@ -71,10 +73,10 @@ struct Sent {
     bounds: Bounds,
 }
 
-/// A partition whose turn it is on a link.
+/// The partition that a link serves next.
 struct Turn {
     partition: TopicPartition,
-    /// Whether it may start a disk read.
+    /// Whether the partition may start a disk read now.
     may_load: bool,
 }
 
@@ -102,17 +104,18 @@ impl Link {
         self.outstanding.is_none() && self.queue.is_empty()
     }
 
-    /// Credits the throttle with bytes that were published to a partition in which the follower is
-    /// throttled.
+    /// Records that `bytes` were published to a partition in which this follower's catch-up is
+    /// throttled. The follower may then receive that many bytes without a pause.
     pub(super) fn note_published(&mut self, bytes: usize) {
-        // Records that are published while the follower is down are part of its backlog, and earn
-        // no credit.
+        // Skip the credit while the follower is not responding. Records that are published during
+        // that time are part of its backlog, and are throttled like the rest of the backlog.
         if self.backoff_ms == 0 {
             self.throttle.earn(bytes);
         }
     }
 
-    /// Queues the deferred partitions, and returns whether there were any.
+    /// Moves the partitions whose high watermark update was postponed to the send queue. Returns
+    /// whether there were any.
     fn queue_deferred(&mut self) -> bool {
         let had_deferred = !self.deferred.is_empty();
         for partition in std::mem::take(&mut self.deferred) {
@@ -121,8 +124,8 @@ impl Link {
         had_deferred
     }
 
-    /// Removes and returns the next partition to serve. Partitions that wait for a disk read go
-    /// first if one can start.
+    /// Removes and returns the next partition to serve on this link. If a new disk read may start,
+    /// the partitions that are waiting for a disk read go first.
     fn pop(&mut self, now: Mono) -> Option<Turn> {
         let mut loading = None;
         if self.loads.len() < LOADS_MAX {
@@ -146,8 +149,8 @@ impl Link {
 }
 
 impl Replicas {
-    /// Returns the follower brokers that have not responded to replication requests for several
-    /// seconds. Smaller messages may still reach those brokers.
+    /// Returns the followers' brokers that have not responded to replication requests for several
+    /// seconds. Such a broker is not necessarily down, and smaller messages may still reach it.
     pub fn unresponsive(&self) -> BTreeSet<BrokerId> {
         let has_failed = |link: &Link| {
             link.failing_since
@@ -176,7 +179,8 @@ impl Replicas {
         }
     }
 
-    /// Sends the deferred high watermarks, unless an imminent commit will carry them.
+    /// Schedules the postponed high watermark updates for sending. Does nothing if new records are
+    /// about to be replicated, because the updates are then sent with those records.
     pub(super) fn wake_deferred(&mut self) {
         if self.rounds.is_imminent() {
             return;
@@ -250,8 +254,8 @@ impl Replicas {
             return;
         };
         if link.outstanding.is_none() && link.ready_at <= self.now {
-            // Send only one item to a broker that is down. That is enough to detect when it is
-            // back, however many partitions have data for it.
+            // If the broker is down, include only one partition in the request. That is enough to
+            // detect when the broker is back, regardless of how many partitions have data for it.
             let is_down = follower.is_fenced() && link.backoff_ms > 0;
             let items_max = if is_down { 1 } else { usize::MAX };
 
@@ -285,7 +289,8 @@ impl Replicas {
         self.out.pushes.push(Action::Push { to: id, request });
     }
 
-    /// Returns the bytes of these items that were read from disk for throttled partitions.
+    /// Returns how many bytes of a request count against the catch-up throttle. These are the
+    /// batches that were read from disk for partitions in which the follower is throttled.
     fn catch_up_bytes(&self, id: BrokerId, link: &Link, items: &[ReplicateItem]) -> usize {
         let is_throttled = |item: &&ReplicateItem| {
             let replica = self.replicas.get(&item.partition);
@@ -314,7 +319,8 @@ impl Replicas {
         })
     }
 
-    /// Builds the items of one request, serving the link's partitions in turn.
+    /// Builds the items of one replication request, one item per partition. The link's partitions
+    /// are served in round-robin order.
     fn gather_items(
         &mut self,
         id: BrokerId,
@@ -336,14 +342,15 @@ impl Replicas {
                     link.deferred.insert(partition);
                 }
                 Next::NoSpace => {
-                    // The partition keeps its turn for the next request.
+                    // The request is full. Put the partition first in line for the next request.
                     link.queue.insert_first(partition);
                     break;
                 }
                 Next::Item(item) => {
                     space = space.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
                     items.push(item);
-                    // A request is sent anyway, so it can carry the deferred high watermarks.
+                    // A request will now be sent anyway, so add the high watermark updates that
+                    // were postponed to avoid a separate request.
                     link.queue_deferred();
                 }
                 Next::Load(from) => self.load(partition, id, link, from, may_load),
@@ -352,8 +359,9 @@ impl Replicas {
         items
     }
 
-    /// Builds a partition's next item for a follower. `space` is the number of bytes left in the
-    /// request, which only the first item may exceed.
+    /// Builds a partition's entry (item) for the next replication request to a follower. `space` is
+    /// the number of bytes left in the request. Only the first item of a request may exceed
+    /// `space`.
     fn next_item(
         &mut self,
         partition: TopicPartition,
@@ -379,7 +387,8 @@ impl Replicas {
             return Next::Nothing;
         }
 
-        // A follower that has all records and the log start needs at most the high watermark.
+        // If the follower already has all records and the current log start, the only possible
+        // update is a new high watermark.
         let is_behind =
             progress.next < log.end || progress.matched.is_none_or(|matched| matched < log.end);
         if !is_behind
@@ -390,7 +399,8 @@ impl Replicas {
             if known.high_watermark == log.high_watermark {
                 return Next::Nothing;
             }
-            // A request for that alone would occupy the link just when the next records arrive.
+            // New records are about to be replicated. Postpone the high watermark update, because a
+            // request of its own would occupy the link and delay those records.
             if is_first && self.rounds.is_imminent() {
                 return Next::Later;
             }
@@ -411,8 +421,9 @@ impl Replicas {
             Load::No | Load::Reading(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Reading(_) => match leading.tail.from(progress.next) {
                 Some(in_memory) => take_batches(in_memory.map(attach), limit),
-                // First send items without batches, to find the offset up to which the follower's
-                // log matches. Reading from disk is only worthwhile after that.
+                // It is not known yet where the follower's log matches the leader's. Send no
+                // batches until that offset is found, because batches read from disk earlier could
+                // be the wrong ones.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
                 // The batch is neither in memory nor synced yet. The leader causes this delay, so
@@ -434,7 +445,8 @@ impl Replicas {
         if let Some(lag) = &mut progress.lag {
             lag.run(self.steady);
         }
-        // An item starts at a batch boundary, even if the follower has a part of that batch.
+        // Always send whole batches. If the follower's log ends inside the first batch, move the
+        // start of the request back to the start of that batch.
         if let Some(first) = batches.first() {
             progress.next = first.base_offset();
         }
@@ -452,7 +464,8 @@ impl Replicas {
         };
         self.busy.insert(from);
 
-        // A response from another process than the addressed one counts as no response.
+        // Ignore a response unless it comes from the broker process that the request was addressed
+        // to, and has one outcome per item. Any other response is treated as a failed request.
         let matches_request = |reply: &ReplicateReply| {
             let is_same_process = reply.broker_epoch == outstanding.to_epoch;
             (is_same_process || !checks_broker_epoch)
@@ -479,8 +492,8 @@ impl Replicas {
         }
     }
 
-    /// Backs off from a broker that did not respond. The items are sent again, whether or not they
-    /// arrived.
+    /// Handles a replication request that got no response. The request's partitions are queued
+    /// again, even though the request may have arrived, and are sent after a backoff.
     fn back_off(&mut self, id: BrokerId, items: &[Sent]) {
         let backoff_ms_min = self.ms(super::BACKOFF_MS);
         let backoff_ms_max = self.ms(super::BACKOFF_MS_MAX);
@@ -505,8 +518,9 @@ impl Replicas {
             };
             progress.bounds = None;
 
-            // An unresponsive member blocks leadership confirmation even if it lacks no records, so
-            // it counts as lagging.
+            // If a leadership confirmation is waiting for this unresponsive follower, start its lag
+            // timer even if it has all records. The follower is then eventually removed from the
+            // ISR, and no longer blocks the confirmation.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
@@ -517,7 +531,7 @@ impl Replicas {
         self.arm_lag();
     }
 
-    /// Updates a follower's progress from its response to one item.
+    /// Updates a follower's progress in one partition from its response to a replication request.
     fn learn_outcome(
         &mut self,
         id: BrokerId,
@@ -537,8 +551,9 @@ impl Replicas {
             return;
         };
 
-        // A response from an earlier process of the follower implies nothing about the log of its
-        // current process (KIP-903).
+        // Ignore the response if the follower has restarted since the request was sent. The
+        // response describes the log of the old process, and the new process may have a different
+        // log (KIP-903).
         let is_same_process = progress.registration == Some(request.to_epoch);
         if !is_same_process && !self.rules.without(Weakening::NoBrokerEpoch) {
             return;
@@ -546,7 +561,8 @@ impl Replicas {
 
         match outcome {
             ReplicateOutcome::Matched { match_end } => {
-                // The item has verified the follower's log only up to the item's own end.
+                // Accept the acknowledgement only up to the end of the batches that were sent. The
+                // request did not verify any later records in the follower's log.
                 let verified_end = if self.rules.without(Weakening::AckOwnLogEnd) {
                     log.end
                 } else {
@@ -555,7 +571,8 @@ impl Replicas {
                 let match_end = match_end.min(verified_end);
 
                 progress.matched = progress.matched.max(Some(match_end));
-                // A follower deletes only records that it knows to be committed.
+                // The follower adopts the log start from the request, but at most up to
+                // `match_end`, because it deletes only records that it knows to be committed.
                 progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
                 progress.matched_at = Some(self.now);
@@ -574,7 +591,8 @@ impl Replicas {
                     self.release_load(partition, id, &Load::Ready(VecDeque::new()));
                 }
 
-                // The high watermark may advance when the partition is settled.
+                // The follower's progress may allow the high watermark to advance. Mark the
+                // partition so that this is checked at the end of the step.
                 self.changed_views.insert(partition);
                 self.touched.insert(partition);
                 self.wake(partition, id);
@@ -582,7 +600,8 @@ impl Replicas {
             ReplicateOutcome::Diverged { epoch, end_offset } => {
                 let next = leader::agreement(log, epoch, end_offset);
 
-                // An in-sync follower had synced all records below the high watermark.
+                // An in-sync follower must have synced all records below the high watermark. If its
+                // log diverges below that offset, it has lost committed records.
                 let has_lost_records = next < log.high_watermark && leading.isr.contains(&id);
                 if has_lost_records && !progress.has_lost_records {
                     progress.has_lost_records = true;
@@ -593,22 +612,24 @@ impl Replicas {
                     });
                 }
 
-                // Continue at once only if the search has moved back. Otherwise the same exchange
-                // could repeat without a pause.
+                // Send the next request immediately only if it starts at a lower offset than the
+                // last request. Otherwise wait before retrying, because the same request and
+                // response could repeat in a tight loop.
                 let hold_until = if next < sent.from { 0 } else { retry_at };
                 self.start_over(partition, id, next, hold_until);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // Step down, but do not adopt the newer epoch. The next image may make this broker
-                // the leader in that epoch, and a replica starts leading only in an epoch above
-                // those it has adopted.
+                // The follower knows a newer leader epoch, so step down. Do not adopt that epoch
+                // yet, because the next image may name this broker as its leader. A replica can
+                // start leading only in an epoch that is higher than any it has adopted.
                 self.set_duty(partition, Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
             ReplicateOutcome::Fenced { .. }
             | ReplicateOutcome::Unknown
             | ReplicateOutcome::Full => {
-                // The follower cannot accept the item now. Retry later, from what it has matched.
+                // The follower cannot accept records for this partition now. Retry later, starting
+                // at the last offset that it acknowledged.
                 progress.hold_until = retry_at;
                 progress.next = progress.matched.unwrap_or(progress.next);
 
@@ -619,8 +640,9 @@ impl Replicas {
         }
     }
 
-    /// Restarts the search for the matching offset at `next`, and discards the follower's earlier
-    /// progress.
+    /// Discards what the leader knows about a follower's log, and restarts the search for the
+    /// offset up to which the two logs match. The search continues at `next`, and no request is
+    /// sent before `hold_until`.
     fn start_over(
         &mut self,
         partition: TopicPartition,

@@ -1,5 +1,5 @@
-//! Disk reads for followers that are behind the in-memory tail. Each link runs only a few reads at
-//! a time.
+//! Disk reads for followers that need batches that the leader no longer has in memory. Only a few
+//! reads run at a time for each follower's broker.
 
 use super::leader::Load;
 use super::link::Link;
@@ -12,8 +12,9 @@ use crate::limits::LOAD_BYTES_MAX;
 use crate::record::Batch;
 
 impl Replicas {
-    /// Starts a disk read for a follower if it is the partition's turn. Otherwise queues the
-    /// partition for a later turn.
+    /// Starts reading a partition's batches from disk for a follower, if `has_turn` is set.
+    /// Otherwise adds the partition to the link's queue of partitions that are waiting for a disk
+    /// read.
     pub(super) fn load(
         &mut self,
         partition: TopicPartition,
@@ -39,7 +40,8 @@ impl Replicas {
             lag.pause(self.steady);
         }
         if link.loads.contains_key(&partition) {
-            // An abandoned read is still in progress. Its completion wakes the partition.
+            // An earlier read of this partition is still in progress, although its result is no
+            // longer needed. When that read completes, the partition is queued again.
             return;
         }
         if !has_turn {
@@ -60,9 +62,9 @@ impl Replicas {
         });
     }
 
-    /// Releases loaded batches. A read that is still in progress keeps its slot until it completes.
-    /// Otherwise a second read of the partition could start, and the two results could not be
-    /// distinguished.
+    /// Frees the link's read slot for a partition whose disk read has completed. A read that is
+    /// still in progress keeps its slot until it completes. Otherwise a second read of the
+    /// partition could start, and the two results could not be distinguished.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
         if matches!(load, Load::Ready(_))
             && let Some(link) = self.links.get_mut(&id)
@@ -80,8 +82,9 @@ impl Replicas {
         from: Offset,
         mut batches: Vec<Batch>,
     ) {
-        // Compaction may have extended a gap batch so that it starts below the follower's log end.
-        // Cut off that part.
+        // The first batch may be a gap batch, the placeholder for compacted records. Compaction may
+        // have extended it to start below `from`. Cut off that part, because the follower already
+        // has those offsets.
         if let Some(first) = batches.first_mut()
             && first.is_gap()
             && first.base_offset() < from

@@ -8,8 +8,8 @@ use crate::ids::{LeaderEpoch, Offset};
 use crate::record::Batch;
 use std::collections::VecDeque;
 
-/// The bounds that a log will have once every issued write is synced, and how much of it is synced
-/// already.
+/// The in-memory state of a log. `start` and `end` include writes that are still in flight.
+/// `synced_start` and `synced_end` describe what is already on disk.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     /// The highest leader epoch that the replica has adopted.
@@ -19,14 +19,14 @@ pub(super) struct Log {
     pub(super) high_watermark: Offset,
     /// The high watermark in the most recently issued write.
     pub(super) high_watermark_written: Offset,
-    /// All records below this offset are on disk in their final form.
+    /// All records below this offset are synced to disk, and no pending write truncates them.
     pub(super) synced_end: Offset,
     /// The log start that is on disk, which applies after a restart.
     pub(super) synced_start: Offset,
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) verified: Verified,
-    /// The write that stores `verified`, until it is synced.
+    /// The id of the write that stores `verified`, while that write is not synced yet.
     pub(super) verifying: Option<WriteId>,
     /// The writes that change this log and are not synced yet, oldest first.
     unsynced: VecDeque<Unsynced>,
@@ -111,8 +111,9 @@ impl Log {
         self.touch(id);
     }
 
-    /// Deletes the whole log and restarts it at `at`, as part of the write `id`. All earlier
-    /// records are committed, because the leader has deleted them.
+    /// Deletes the whole log and restarts it at offset `at`, as part of the write `id`. The high
+    /// watermark is raised to `at`, because the leader has deleted the records below that offset,
+    /// and a leader deletes only committed records.
     pub(super) fn reset(&mut self, id: WriteId, at: Offset) {
         self.forget_above(at);
         self.start = at;
@@ -157,9 +158,10 @@ impl Log {
         }
     }
 
-    // A write in flight may sync records that a later write removes. Those offsets must never count
-    // as synced. Otherwise, if this replica became the leader, it would treat the unsynced records
-    // that replace them as synced.
+    // Stops counting the records at or above `offset` as synced, because they are being removed.
+    // This includes records that a write in flight is about to sync. Otherwise the new records at
+    // those offsets would count as synced before they are on disk, which is unsafe if this replica
+    // becomes the leader.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
         for unsynced in &mut self.unsynced {

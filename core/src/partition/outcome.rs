@@ -50,8 +50,8 @@ pub enum AppendError {
     /// An idempotent producer's sequence does not follow its previous records. Definite.
     #[error("the records are out of order: the producer's next sequence is {expected}")]
     OutOfOrder {
-        /// The sequence after the last one in the log, or 4294967296 if this producer epoch has
-        /// used all sequences.
+        /// The sequence number that the producer must send next. It is 4294967296 (2³²) if this
+        /// producer epoch has used all sequence numbers.
         expected: u64,
     },
     /// A producer with the same id and a higher epoch has taken over. Definite.
@@ -60,9 +60,10 @@ pub enum AppendError {
         /// The higher epoch.
         epoch: u16,
     },
-    /// The log holds later records from the same producer and epoch, and the request's records are
-    /// not among the tracked batches. Either the request's records were stored and are no longer
-    /// tracked, or the later records overtook them. This request wrote nothing.
+    /// The request's sequence numbers are older than records that the log already holds from the
+    /// same producer and epoch, and they match no batch that the broker remembers. Either an
+    /// earlier attempt stored the records and the broker has since forgotten that batch, or a later
+    /// batch overtook them and they were never stored. This request wrote nothing.
     #[error(
         "later records of this producer are already stored, so this request wrote nothing. Either an \
          earlier attempt already stored these records, or a later batch overtook them and they were never \
@@ -89,16 +90,16 @@ pub enum AppendError {
     /// Leadership was lost after the append. Ambiguous.
     #[error("leadership was lost before the records were committed; they may or may not be stored")]
     Unknown,
-    /// The publisher's timeout expired before the commit. Ambiguous. Only the shell returns this
-    /// error.
+    /// The publisher's timeout expired before the records were committed. Ambiguous. This error
+    /// comes from the broker's request handling, never from the state machine.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
     /// Too many records are waiting to be written, so the publisher should retry later. Definite.
-    /// Only the shell returns this error.
+    /// This error comes from the broker's request handling, never from the state machine.
     #[error("too many records are waiting to be written")]
     Overloaded,
     /// The broker that schedules the delayed records has reached its limit of pending records.
-    /// Definite. Only the shell returns this error.
+    /// Definite. This error comes from the broker's request handling, never from the state machine.
     #[error("too many delayed records are waiting")]
     TooManyDelayed,
 }

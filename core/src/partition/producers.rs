@@ -83,7 +83,8 @@ pub(super) struct Producers {
     /// The producers by the offset of their last batch, so the one that has been idle longest comes
     /// first.
     by_last: BTreeMap<Offset, (Uuid, LastUse)>,
-    /// Whether a producer may have been evicted even though there are fewer than [`PRODUCERS_MAX`].
+    /// Whether any producer may have been evicted from this log's state. This can be true with
+    /// fewer than [`PRODUCERS_MAX`] producers, because the broker-wide limit also evicts producers.
     incomplete: bool,
     /// The producers' transactions.
     pub(super) transactions: Transactions,
@@ -114,11 +115,13 @@ impl Producers {
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
-    /// Tracks an appended batch. Returns the producers for which old batches were dropped, each
-    /// with the offset below which its batches are no longer tracked.
+    /// Tracks an appended batch, and forgets old batches that exceed the limits. Returns each
+    /// producer whose batches were forgotten, with the offset below which they are no longer
+    /// tracked.
     ///
-    /// Batches that may still be truncated are kept, plus [`PRODUCER_BATCHES_MAX`] batches before
-    /// them, so that a truncation restores the earlier state.
+    /// A producer's uncommitted batches are always kept, together with its last
+    /// [`PRODUCER_BATCHES_MAX`] committed batches. If the uncommitted batches are truncated, the
+    /// producer's earlier state is therefore still available.
     pub(super) fn enter(
         &mut self,
         batch: &Batch,
@@ -195,8 +198,9 @@ impl Producers {
         self.held.remove(&idlest.id);
         self.incomplete = true;
 
-        // Remove metadata only up to the producer's last batch, because the same write may hold a
-        // later batch with which the producer starts over.
+        // Delete the stored metadata only up to the producer's last known batch. The evicted
+        // producer may append a new batch in the same disk write, and that batch's metadata must be
+        // kept.
         Some((idlest.id, idlest.last_offset + 1))
     }
 
@@ -235,13 +239,14 @@ impl Producers {
         }
     }
 
-    /// Checks a batch against the tracked batches of its producer. The log starts at `log_start`.
+    /// Checks a batch's epoch and sequence numbers against the tracked batches of its producer.
+    /// `log_start` is the log's first offset.
     ///
     /// A higher epoch starts a new sequence and fences the lower epochs. An HTTP producer may start
     /// with any sequence number. A Kafka producer must start with 0, because it has several batches
-    /// in flight, and its second batch could otherwise overtake a first batch that was rejected. As
-    /// an exception, an unknown Kafka producer may start with any number if it may have been
-    /// evicted.
+    /// in flight. If its first batch were rejected, its second batch would otherwise be accepted as
+    /// the start of the sequence. As an exception, an unknown Kafka producer may start with any
+    /// number if this replica may have forgotten the producer.
     pub(super) fn check(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let start_sequence = || {
             if producer.is_kafka() && producer.first_sequence != 0 {
@@ -252,7 +257,9 @@ impl Producers {
         };
 
         let Some(last) = self.last(producer.id) else {
-            // A replica that was created after records were deleted never saw their producers.
+            // The producer is unknown, but it may have written to this partition before. It may
+            // have been evicted, or its records may have been deleted before this replica was
+            // created.
             let may_have_forgotten =
                 self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
             return if may_have_forgotten {
@@ -283,15 +290,18 @@ impl Producers {
 
         match self.find_original(producer, count, expected) {
             Some(original) => Verdict::Duplicate(original),
-            // Return `OutOfOrder` instead of `Duplicate`. Kafka clients treat a duplicate error as
-            // success, and older brokers would pass `Duplicate` on to them as such an error.
+            // The original batch is no longer tracked, so it is unknown whether these records were
+            // stored. Do not return `Duplicate` to a Kafka producer: older brokers would forward it
+            // as Kafka's duplicate sequence error, which clients treat as success.
             None if producer.is_kafka() => Verdict::Refused(AppendError::OutOfOrder { expected }),
             None => Verdict::Refused(AppendError::Duplicate),
         }
     }
 
-    /// Finds `count` records that the producer has sent before, if one tracked batch of its epoch
-    /// holds them all. Sequences are compared by their distance from `expected`, the next one.
+    /// Finds where a retried batch of `count` records was originally stored. Returns `None` unless
+    /// a single tracked batch of the same producer epoch contains all these records. Sequence
+    /// numbers can wrap around, so they are compared by their distance from `expected`, the
+    /// producer's next sequence number.
     fn find_original(&self, producer: Producer, count: u32, expected: u64) -> Option<Original> {
         let start = producer.ahead(producer.first_sequence, expected);
         let end = start + i64::from(count);
@@ -304,7 +314,8 @@ impl Producers {
                 continue;
             };
 
-            // Kafka producers retry whole batches, so a partial overlap means different records.
+            // Kafka producers always retry whole batches. If a Kafka batch matches only part of a
+            // stored batch, it holds different records and is not a retry.
             let is_repeat = !producer.is_kafka() || count == batch.count;
             if is_repeat && end <= batch_end {
                 return Some(Original {
@@ -486,7 +497,8 @@ mod tests {
     fn a_cut_uncovers_what_was_known_before() {
         let mut producers = Producers::default();
         for sequence in 0..20 {
-            // Nothing above offset 3 is committed, so no batch above it may be dropped.
+            // The high watermark stays at 3, so the later batches are uncommitted and none may be
+            // forgotten.
             assert_eq!(
                 producers.enter(
                     &batch(producer(0, sequence), 1, sequence.into()),

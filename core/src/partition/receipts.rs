@@ -1,9 +1,12 @@
-//! The idempotency keys that all replicas of a broker remember. See [`crate::dedup`].
+//! The idempotency keys that the replicas of a broker remember. See [`crate::dedup`]. A *receipt*
+//! records where the records of a publish with such a key were stored.
 //!
-//! A replica adds receipts as it appends their batch, and removes them if the batch is truncated,
-//! so a new leader knows every committed key. Retention and compaction do not remove them. One
-//! index covers all partitions, because a request with the same key but different records may go to
-//! another partition.
+//! A replica adds receipts when it appends their batch, and removes them if the batch is truncated.
+//! A new leader therefore knows every committed key. Retention and compaction do not remove
+//! receipts.
+//!
+//! One index covers all partitions. This detects a request that reuses a key for different records,
+//! even if those records go to another partition.
 
 use super::producers::{Original, Verdict};
 use super::{AppendError, Replicas};
@@ -22,20 +25,23 @@ const ROW_WEIGHT: usize = 384;
 /// How often expired rows are removed.
 const SWEEP_MS: u64 = 1_000;
 
-// Compaction can merge any number of batches into one gap, which is then sent with all their
-// receipts.
+// Check at compile time that all receipts of a broker fit in one replication request. Compaction
+// can replace any number of batches with one gap batch, and that batch is replicated together with
+// the receipts of all the batches that it replaced.
 const _: () = assert!(
     DEDUP_BYTES_MAX / RECEIPT_WEIGHT * codec::RECEIPT_BYTES + 4 * REPLICATE_ITEM_BYTES
         <= REPLICATE_BODY_BYTES_MAX,
     "all receipts of a broker must fit into one replication request"
 );
 
-/// A broker's statistics on idempotency keys. A request counts once for each of its pieces.
+/// A broker's statistics on idempotency keys. If a request's records were split into several
+/// batches, its key is counted once for each batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
     /// Keys that are remembered.
     pub remembered: usize,
-    /// Keys that were evicted before their window ended, since the process started.
+    /// The number of keys that were evicted before their deduplication window ended, since the
+    /// process started.
     pub evicted: usize,
 }
 
@@ -58,18 +64,21 @@ impl Row {
     }
 }
 
-/// The rows of one topic.
+/// The receipts of one topic: their memory use, and their row ids in order of expiry.
 #[derive(Debug, Default)]
 struct Share {
     bytes: usize,
     by_expiry: BTreeSet<(Mono, u64)>,
 }
 
-/// The receipts of a broker, in rows that have the same ids as on disk.
+/// All idempotency key receipts of a broker. They are grouped in rows, and each row has the same id
+/// in memory as on disk.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     rows: BTreeMap<u64, Row>,
-    /// Each entry holds the key, the piece, the row id, and the index in the row's list.
+    /// An index of the receipts by idempotency key. Each entry holds the key's hash, the receipt's
+    /// `piece` (which part of the request it covers), the row id, and the receipt's position in
+    /// that row.
     by_key: BTreeSet<(KeyHash, u32, u64, u32)>,
     by_offset: BTreeSet<(TopicPartition, Offset, u64)>,
     shares: BTreeMap<TopicId, Share>,
@@ -121,8 +130,8 @@ impl Table {
         stored
     }
 
-    /// Enforces the memory limit by evicting from the topic that uses the most memory, so that a
-    /// busy topic evicts only its own keys.
+    /// Evicts receipts until the memory limit is met. Receipts are always evicted from the topic
+    /// that uses the most memory, so that a busy topic cannot displace the keys of other topics.
     fn evict(&mut self, now: Mono) {
         while self.bytes > DEDUP_BYTES_MAX
             && let Some((_, topic)) = self.by_size.last()
@@ -170,7 +179,8 @@ impl Table {
         row.receipts.list.len()
     }
 
-    /// Removes the rows whose window has ended, unless that was done recently.
+    /// Removes the receipts whose deduplication window has ended. Does nothing if the last sweep
+    /// was less than `SWEEP_MS` ago.
     pub(super) fn sweep(&mut self, now: Mono) {
         if self.rows.is_empty() || now < self.sweep_at {
             return;
@@ -206,8 +216,8 @@ impl Table {
             .map(|(.., id)| *id)
     }
 
-    /// Returns a batch as it is sent to a follower, with its receipts and the remaining time of
-    /// their window.
+    /// Returns a copy of the batch for sending to a follower. The copy carries the batch's
+    /// unexpired idempotency key receipts, with the remaining time of their deduplication window.
     pub(super) fn attach(&self, now: Mono, partition: TopicPartition, batch: &Batch) -> Batch {
         let rows = self
             .within(partition, batch.base_offset()..batch.end_offset())
@@ -220,7 +230,8 @@ impl Table {
         batch.clone().with_receipts(&live.collect::<Vec<_>>())
     }
 
-    /// Iterates over the unexpired receipts of a key, for a range of pieces.
+    /// Iterates over the unexpired receipts of an idempotency key. `pieces` selects parts of the
+    /// original request, each identified by the index of its first record.
     fn of_key(
         &self,
         now: Mono,
@@ -245,10 +256,10 @@ pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
     batch.receipts().first()?.list.first()
 }
 
-/// Returns the receipts for `placed`, a batch with assigned offsets that was merged from the
-/// publishers' batches in `parts`.
+/// Returns the idempotency key receipts for the batch `placed`. The leader built that batch by
+/// merging the publishers' batches in `parts` and assigning offsets.
 pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) -> Vec<Receipts> {
-    // Receipts share a row if they have the same topic and window.
+    // Group the receipts into rows, one for each combination of topic and deduplication window.
     let mut lists = BTreeMap::<(TopicId, u32), Vec<Receipt>>::new();
     let mut delta = 0;
     for part in parts {
@@ -274,8 +285,9 @@ pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) 
 }
 
 impl Replicas {
-    /// Returns how a key was used in any partition for which this broker is in sync. Replicas that
-    /// are out of sync are ignored, because they may hold records that will be truncated.
+    /// Looks up an idempotency key in all partitions for which this broker is in sync. Returns the
+    /// fingerprint and partition layout of the request that used the key. Replicas that are out of
+    /// sync are ignored, because they may hold records that will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
         let is_in_sync = |row: &Row| {
             let entry = self.entry(row.partition);
@@ -295,8 +307,9 @@ impl Replicas {
         }
     }
 
-    /// Decides on a piece of a publish with an idempotency key. The piece is rejected if the key
-    /// was used for a different request, or for a request that was partitioned differently.
+    /// Checks whether one partition's part of a publish with an idempotency key is new or a
+    /// duplicate. The records are rejected if the key was already used for a different request, or
+    /// for the same request with a different partitioning.
     pub(super) fn check_claim(&self, partition: TopicPartition, claim: &Receipt) -> Verdict {
         let mut same_piece = self
             .receipts

@@ -17,8 +17,8 @@ pub(super) struct Replica {
     pub(super) completeness: Completeness,
 }
 
-/// Whether a log is known to hold all committed records that earlier processes of this broker
-/// acknowledged (R7).
+/// Whether a log is known to still hold all committed records that this broker acknowledged before
+/// it restarted (R7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Completeness {
     #[default]
@@ -94,7 +94,8 @@ impl Replica {
 
         let high_watermark = log.readable_end();
         let low_watermark = leading.map_or(log.synced_start, |leading| leading.low_watermark(log));
-        // Earlier leaders may have acknowledged any record that this leader has inherited.
+        // A new leader's high watermark may be lower than its predecessor's. So assume that any
+        // record from before this leader's epoch may have been acknowledged.
         let acked_end = leading.map_or(high_watermark, |leading| {
             high_watermark.max(leading.epoch_start)
         });

@@ -25,9 +25,9 @@ impl Replicas {
             .get(&self.config.me)
             .filter(|entry| entry.run_id == self.config.run_id);
         let Some(broker_epoch) = own_entry.map(|entry| entry.broker_epoch) else {
-            // The image does not register this process. If it was never registered, there is
-            // nothing to do yet. If it was, a newer process has taken over the broker id, and this
-            // process must stop serving.
+            // The image does not list this process as the broker's current process. If no earlier
+            // image listed it either, it is still starting and there is nothing to do. Otherwise a
+            // newer process has taken over the broker id, and this process must stop serving.
             if self.registered.take().is_some() {
                 let partitions: Vec<_> = self.replicas.keys().copied().collect();
                 for partition in partitions {
@@ -42,8 +42,9 @@ impl Replicas {
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !is_first);
 
-        // A replica that is missing at startup may have been lost. A replica that is assigned to
-        // this broker later is new.
+        // Decide whether a replica that has no data on disk counts as complete. In the first image
+        // after startup it does not, because its data may have been lost. A replica that a later
+        // image assigns to this broker is new, so it cannot have lost anything.
         let completeness = if is_first {
             Completeness::Unknown
         } else {
@@ -81,8 +82,8 @@ impl Replicas {
         }
     }
 
-    /// Gives this broker's replica the role that the image assigns to it. `if_new` applies to a
-    /// replica that does not exist yet.
+    /// Gives this broker's replica the role that the image assigns to it. If the replica does not
+    /// exist yet, it is created with the completeness `if_new`.
     fn apply_partition(
         &mut self,
         partition: TopicPartition,
@@ -112,8 +113,9 @@ impl Replicas {
         let resumes = self.rules.without(Weakening::ResumeLeaderEpoch) && !leads && is_same_epoch;
 
         if is_elected && (is_newer_epoch || resumes) {
-            // End any leadership of an older epoch first. A restarted replica then stays a follower
-            // until it has compared logs (R7).
+            // This broker was elected leader in a new epoch. First become a follower, which ends
+            // any leadership in an older epoch. If the replica has restarted, it stays a follower
+            // until it has compared its log with the other ISR members (R7).
             self.set_duty(partition, Duty::Follower, Some(me));
             self.adopt(partition, entry.leader_epoch);
             if self.must_compare(partition, entry, image) {
@@ -184,8 +186,8 @@ impl Replicas {
             let registration = leader::registration(image, id);
             let broker_epoch = registration.map(|found| found.broker_epoch);
             match leading.followers.get_mut(&id) {
-                // Keep the progress only for the same registration. A new process may have a
-                // different volume, so nothing is known about its log.
+                // Keep a follower's progress only if its process has not restarted. A new process
+                // may have a different volume, so nothing is known about its log.
                 Some(progress) if progress.registration == broker_epoch => {
                     progress.fenced = registration.is_none_or(Registration::is_fenced);
                     progress.active = !progress.fenced;
@@ -230,8 +232,9 @@ impl Replicas {
         }
     }
 
-    /// Handles topics that the image does not have. T1: only a tombstone permits deletion. The data
-    /// of a topic that is merely missing is kept offline.
+    /// Handles replicas whose topic is not in the image. Their data is deleted only if the image
+    /// has a tombstone that marks the topic as deleted (T1). Otherwise the replicas go offline and
+    /// keep their data.
     fn forget_unknown_topics(&mut self, before: Option<&Image>, image: &Image) {
         let is_missing = |id: &TopicId| !image.topics.contains_key(id);
         let missing: BTreeSet<TopicId> = match before {
@@ -284,8 +287,9 @@ impl Replicas {
         }
     }
 
-    /// Changes a replica's role. When a leader steps down, publishes that are already in the log
-    /// get an unknown outcome. Publishes that are not yet in the log are definitely rejected.
+    /// Changes a replica's role. When a leader steps down, its waiting publishes fail. Those that
+    /// were already appended to the log get the error `Unknown`, because they may still be
+    /// committed. Those that were not appended get `NotLeader`.
     pub(super) fn set_duty(
         &mut self,
         partition: TopicPartition,
@@ -301,7 +305,8 @@ impl Replicas {
         let Duty::Leader(old) = old_duty else { return };
         self.tail_bytes -= old.tail.bytes();
 
-        // The next leader may or may not have these records.
+        // These publishes are in this log but are not acknowledged yet. The next leader may or may
+        // not have their records, so their outcome is unknown.
         for waiting in old.waiting_all.into_iter().chain(old.waiting_leader) {
             self.out.rest.push(Action::Acked {
                 ticket: waiting.ticket,
@@ -325,7 +330,8 @@ impl Replicas {
         }
     }
 
-    /// Adopts a leader epoch. From now on, items from older leaders are rejected.
+    /// Adopts a leader epoch. From now on, replication requests from leaders of older epochs are
+    /// rejected.
     pub(super) fn adopt(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

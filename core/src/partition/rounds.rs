@@ -1,10 +1,13 @@
 //! Decides when a leader starts its next commit (group commit).
 //!
 //! A commit costs every replica about the same for few records as for many, and all partitions
-//! share the disk and the links. So while one commit is in flight, new records wait in all
-//! partitions. When that commit completes, the leader waits briefly for the publishers that it just
-//! acknowledged to publish again. Otherwise the publishers would split into two halves that take
-//! turns, and each commit would carry only one half.
+//! share the disk and the links. So while one commit is in flight, new records of all partitions
+//! wait for the next commit.
+//!
+//! When a commit completes, the leader waits briefly for the publishers that it just acknowledged
+//! to publish again. Without that wait, those publishers would just miss the next commit. The
+//! publishers would then form two groups that alternate, and each commit would carry only half of
+//! them.
 
 use crate::Mono;
 use crate::limits::GATHER_BYTES_MAX;
@@ -12,18 +15,19 @@ use crate::limits::GATHER_BYTES_MAX;
 /// The maximum time that records wait for an in-flight commit of other partitions, in milliseconds.
 /// The wait is limited because those partitions may have slower followers.
 pub(super) const IN_FLIGHT_MS: u64 = 10;
-/// The bounds of the time that the leader waits for just-acknowledged publishers to publish again,
-/// in milliseconds. Within these bounds, the wait is twice the duration of the last commit, because
-/// a busy machine slows down both commits and publishers.
+/// The minimum and maximum time, in milliseconds, that the leader waits after a commit for the
+/// acknowledged publishers to publish again. Within these bounds, the wait is twice the duration of
+/// the last commit. The wait scales with the commit because a busy machine slows down both commits
+/// and publishers.
 pub(super) const RETURN_MS_MIN: u64 = 2;
 pub(super) const RETURN_MS_MAX: u64 = 8;
-/// The maximum number of consecutive commits for which the leader skips the wait for acknowledged
-/// publishers.
+/// After a commit, the leader normally waits briefly for the acknowledged publishers to publish
+/// again. If too few do, it skips that wait for a number of commits, up to this maximum.
 const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
-    /// Records may be appended as soon as the inbox is drained.
+    /// Records may be appended as soon as the broker has passed in all waiting inputs.
     #[default]
     Open,
     /// A commit is in flight, and new records wait for it.
@@ -39,16 +43,18 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     phase: Phase,
-    /// The bytes that have arrived since the last round started.
+    /// The size in bytes of the records that have arrived since the last commit started.
     bytes: usize,
     /// Whether some of the waiting records must not be delayed.
     is_urgent: bool,
-    /// Whether the shell may have more appends in its inbox.
+    /// Whether an append has arrived since the last `Flush` input. If so, the broker may have more
+    /// appends to pass in.
     is_unflushed: bool,
-    /// The number of upcoming commits for which the leader skips the wait for acknowledged
-    /// publishers, because too few of them published again during the last wait.
+    /// The number of upcoming commits after which the leader does not wait for the acknowledged
+    /// publishers to publish again. Set when too few of them published during the last wait.
     skip: u32,
-    /// The value that `skip` was last set to. It about doubles with each wait that fails.
+    /// The value that `skip` was last set to. It roughly doubles each time that too few publishers
+    /// publish again during a wait.
     skipped_last: u32,
     /// When the last commit started.
     started: Mono,
@@ -99,7 +105,8 @@ impl Rounds {
         }
         self.phase = Phase::Open;
 
-        // The rest of the inbox belongs in the same commit.
+        // The broker may have more appends to pass in. Wait for the `Flush` input, so that they
+        // become part of the same commit.
         if self.is_unflushed {
             return false;
         }
@@ -108,11 +115,13 @@ impl Rounds {
         true
     }
 
-    /// Decides after a wait for publishers how many of the next waits are skipped.
+    /// Decides, after the leader has waited for acknowledged publishers to publish again, for how
+    /// many commits it skips that wait. `returned` of the `acknowledged` publishers published in
+    /// time.
     fn update_skipping(&mut self, acknowledged: usize, returned: usize) {
-        // Keep waiting after future commits only if at least three quarters of the acknowledged
-        // publishers published again. Publishers that send at a fixed rate reach only two thirds
-        // during the wait, and gain nothing from it.
+        // The wait was worthwhile if at least three quarters of the acknowledged publishers
+        // published again during it. The threshold excludes publishers that send at a fixed rate,
+        // which gain nothing from the wait and reach a ratio of only two thirds.
         let was_worthwhile = 4 * returned >= 3 * acknowledged;
         self.skipped_last = if was_worthwhile {
             0
@@ -122,7 +131,8 @@ impl Rounds {
         self.skip = self.skipped_last;
     }
 
-    /// Starts or skips the wait for publishers that were just acknowledged.
+    /// After publishes were acknowledged, starts a short wait for their publishers to publish
+    /// again, unless such waits are currently being skipped.
     fn await_publishers(&mut self, now: Mono, newly_acknowledged: usize) {
         if newly_acknowledged == 0 {
             return;
@@ -151,7 +161,8 @@ impl Rounds {
         self.is_unflushed || matches!(self.phase, Phase::Returning { .. })
     }
 
-    /// Returns when the current wait ends, or `None` if no step is needed at that time.
+    /// Returns when the current wait before the next commit ends. Returns `None` if there is no
+    /// wait, or if nothing has to be done when it ends.
     pub(super) fn deadline(&self, has_records: bool) -> Option<Mono> {
         match self.phase {
             Phase::Open => None,

@@ -26,8 +26,8 @@ pub enum Input {
         batch: Batch,
         /// When to acknowledge the append.
         acks: Acks,
-        /// If set, the append is rejected unless the log ends at this offset, or already holds
-        /// these records of an idempotent producer.
+        /// If set, the append is rejected unless the log ends at this offset. The check does not
+        /// apply to a retry by an idempotent producer whose records are already in the log.
         expected_offset: Option<Offset>,
     },
     /// A batch from a backup. Like [`Input::Append`] with `acks=all`, but the batch keeps its
@@ -38,8 +38,9 @@ pub enum Input {
         partition: TopicPartition,
         batch: Batch,
     },
-    /// The inbox is drained, so the gathered records can be assigned offsets, written and
-    /// replicated. Records may keep gathering while an earlier commit is in flight.
+    /// The broker has passed in all waiting appends, so the collected records can now be assigned
+    /// offsets, written and replicated. If an earlier commit is still in flight, the records may be
+    /// held back until it completes.
     Flush {
         /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
@@ -58,8 +59,8 @@ pub enum Input {
     Reply {
         /// The follower's broker.
         from: BrokerId,
-        /// The response, or `None` if there was none because the request was refused, was
-        /// disconnected or timed out.
+        /// The follower's response, or `None` if the request was rejected, the connection broke, or
+        /// the request timed out.
         reply: Option<ReplicateReply>,
     },
     /// The result of an [`Action::Load`].
@@ -85,11 +86,13 @@ pub enum Input {
         /// The new log start. It may lie inside a batch, which then stays on disk.
         to: Offset,
     },
-    /// Checks whether this broker still leads in the given epoch. The result is exactly one
-    /// [`Action::Confirmed`]. That action is immediate if the broker knows that it does not lead.
-    /// Otherwise it comes when every in-sync replica has accepted a request that was sent after
-    /// this input, or when leadership ends. There is no timeout, so a caller that needs one must
-    /// apply its own.
+    /// Checks whether this broker is still the partition's leader in the given epoch. The result is
+    /// exactly one [`Action::Confirmed`].
+    ///
+    /// If the broker already knows that it is not the leader, the result is immediate. Otherwise
+    /// the result comes when every in-sync replica has accepted a replication request that was sent
+    /// after this input, or when the broker loses leadership. There is no timeout, so a caller that
+    /// needs a timeout must apply its own.
     Confirm {
         /// Matches the result to this input.
         ticket: Ticket,
@@ -99,8 +102,8 @@ pub enum Input {
     /// Reports whether this broker's storage accepts writes. If it does not, this broker rejects
     /// both publishes and the records that leaders replicate to it.
     Storage { healthy: bool },
-    /// Reports whether the groups' topic still accepts writes while the storage is full for all
-    /// other topics.
+    /// Reports whether reserved disk space is left. The internal `__groups` topic may use that
+    /// space when the disk is full for all other topics.
     Reserve { available: bool },
     /// A log comparison message from another broker.
     Compare {
@@ -114,7 +117,8 @@ pub enum Input {
     Tick,
 }
 
-/// What the shell must do, in order.
+/// An action that the broker must perform for the state machine. Actions must be performed in the
+/// order in which they are returned.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Write in one transaction, sync, and then send [`Input::Written`]. Later writes may be issued
@@ -130,7 +134,8 @@ pub enum Action {
         to: BrokerId,
         request: ReplicateRequest,
     },
-    /// Read batches from the local log for a follower that is behind the in-memory tail.
+    /// Read batches from the local log for a follower, because the batches that it needs are no
+    /// longer in memory.
     Load {
         /// The follower that needs the batches.
         to: BrokerId,
@@ -167,7 +172,8 @@ pub enum Action {
     },
     /// Send an ISR change request to the controller.
     AlterIsr(AlterIsr),
-    /// Send a notice. It may be lost without harm.
+    /// Send a one-way message (a notice) to a broker. Delivery need not be reliable, because losing
+    /// a notice is harmless.
     Notify {
         /// The receiver, which may be this broker.
         to: BrokerId,

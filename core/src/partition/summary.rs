@@ -1,24 +1,27 @@
 //! Decides which of two logs holds all committed records, given that at least one of them is intact
 //! (R7).
 //!
-//! If one log is a prefix of the other, the longer log wins. If the logs differ at an offset, the
-//! log that matches the newer leader wins, because every leader has all committed records.
+//! If one log is a prefix of the other, the longer log is chosen. If the logs differ at an offset,
+//! the log that matches the more recent leader's log is chosen, because every leader has all
+//! committed records.
 //!
-//! The epoch in which a record was written is not enough to identify that leader. A later leader
-//! may have committed a record from an older epoch, which made another replica truncate its
-//! conflicting record from a newer epoch. Corruption may then have undone that truncation.
+//! The epochs in which the differing records were written do not show which log matches the more
+//! recent leader. For example, a leader in epoch 3 can commit a record from epoch 1, and make a
+//! follower truncate a conflicting record from epoch 2. If corruption then undoes that truncation,
+//! the follower has the record with the higher epoch, but not the committed record. So each replica
+//! also stores the newest leader epoch in which its log was verified.
 
 use crate::ids::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-/// The newest leader whose log a replica is known to match. If two logs differ, the log that
-/// matches the newer leader wins.
+/// The newest leader whose log this replica's log is known to match. When two logs with different
+/// records are compared, the log that matches the newer leader is chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
-    /// That leader's epoch; 0 if there is none.
+    /// The epoch of the leader whose log was matched, or 0 if no match has been recorded.
     pub epoch: LeaderEpoch,
-    /// The logs match below this offset. `None` means that the whole log matches, including later
-    /// appends.
+    /// The offset below which this log matches that leader's log. `None` means that the whole log
+    /// matches, including records that are appended later.
     pub end: Option<Offset>,
 }
 
@@ -43,8 +46,9 @@ impl LogSummary {
         self.rank(common_end) > other.rank(common_end)
     }
 
-    /// Returns an offset below which both logs hold the same records. The result is the exact point
-    /// at which the logs diverge, unless it is below the high watermark of either log.
+    /// Returns an offset below which both logs hold the same records. If the result is at or above
+    /// both high watermarks, it is exactly the offset at which the logs diverge. Otherwise the logs
+    /// may also agree on later records.
     pub(super) fn common_end(&self, other: &Self) -> Offset {
         let shared_epochs = self
             .epochs
@@ -59,8 +63,9 @@ impl LogSummary {
         shared_epochs.fold(committed.max(unknown), Offset::max)
     }
 
-    /// Ranks the records from `offset` on: first by whether any is known to be committed, then by
-    /// the newest leader that had them.
+    /// Returns a sort key for this log's records from `offset` on, or `None` if it has no such
+    /// records. Logs are ranked first by whether any of these records is known to be committed, and
+    /// then by the epoch of the newest leader that had the records.
     fn rank(&self, offset: Offset) -> Option<(bool, LeaderEpoch)> {
         let mut newest = self
             .epochs
@@ -83,9 +88,9 @@ impl LogSummary {
         Some(next.map_or(self.end, |(_, start)| *start))
     }
 
-    /// Returns the offset below which this log's epochs are unknown. A log that was reset knows no
-    /// epoch below its start. The records below that offset are deleted, so comparisons treat them
-    /// as equal to those of any other log.
+    /// Returns the offset below which this log does not know the leader epochs of its records. That
+    /// is the log start if the log was reset, and 0 otherwise. Records below the log start are
+    /// deleted, so a comparison treats them as equal to the records of any other log.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

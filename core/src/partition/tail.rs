@@ -24,7 +24,8 @@ impl Tail {
         }
     }
 
-    /// Drops the batches that end at or below `offset`, which every follower has.
+    /// Drops the batches that end at or below `offset`. The caller passes an offset that every
+    /// follower has reached.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         while self
             .batches

@@ -1,12 +1,12 @@
-//! Throttles the catch-up of followers outside the ISR while clients publish.
+//! Throttles the catch-up of followers outside the ISR while clients are publishing.
 //!
 //! Catch-up competes with publishes for the link, the disks and the CPUs. So after each catch-up
 //! transfer, the link pauses in proportion to the transfer's duration. This needs no configured
 //! rate, and adapts to the hardware.
 //!
-//! Bytes that are published to the lagging partitions in the meantime are sent without a pause. So
-//! whenever the backlog would shrink without the throttle, it also shrinks with the throttle, and
-//! at least a fifth as fast.
+//! The throttle applies only to the backlog. Bytes that are published to the lagging partitions
+//! during the catch-up are sent without a pause. A follower that could catch up without the
+//! throttle therefore also catches up with it, and takes at most five times as long.
 
 use crate::Mono;
 use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX};
@@ -16,13 +16,15 @@ const PAUSE_FACTOR: usize = 4;
 /// The maximum pause, in milliseconds. Without this limit, a transfer that was slow because of an
 /// outage would cause a very long pause.
 const PAUSE_MS_MAX: u64 = 1_000;
-/// Clients count as publishing for this long after an append.
+/// Catch-up is throttled only while clients are publishing. Clients count as publishing for this
+/// many milliseconds after an append.
 const PUBLISHING_MS: u64 = 100;
-/// This many bytes of each request cause no pause, because they delay other traffic no more than a
-/// publish does.
+/// The number of catch-up bytes in each request that are exempt from the throttle. This much data
+/// delays other traffic no more than an ordinary publish does.
 const FREE_BYTES: usize = 64 << 10;
-/// The maximum credit: the bytes that can be published during one transfer and its pause, at a rate
-/// that a follower can sustain.
+/// The maximum credit, which is the number of newly published bytes that may be sent without a
+/// pause. It equals the amount that can be published during one catch-up transfer and its pause, at
+/// the highest rate that a follower can keep up with.
 const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 
 /// The throttle of one link.
@@ -30,7 +32,8 @@ const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 pub(super) struct Throttle {
     /// Bytes that were published to lagging partitions, and may be sent without a pause.
     credit: usize,
-    /// The start of the transfer time that no pause has accounted for yet.
+    /// When the current catch-up transfer started. The next pause is computed from the time since
+    /// then.
     busy_since: Mono,
     resume_at: Mono,
 }
@@ -40,13 +43,14 @@ impl Throttle {
         now < self.resume_at
     }
 
-    /// Adds credit for bytes that were published to a partition in which the follower is catching
-    /// up.
+    /// Records that `bytes` were published to a partition in which the follower is catching up. The
+    /// follower may then receive that many bytes without a pause.
     pub(super) fn earn(&mut self, bytes: usize) {
         self.credit = (self.credit + bytes).min(CREDIT_BYTES_MAX);
     }
 
-    /// Records that a disk read starts while no other is in progress.
+    /// Records the start of a catch-up transfer. Called when a disk read starts for a link that has
+    /// no other read in progress.
     pub(super) fn begin(&mut self, now: Mono) {
         self.busy_since = now;
     }
@@ -69,7 +73,8 @@ impl Throttle {
         }
 
         let percent = u64::try_from(100 * PAUSE_FACTOR * excess / bytes).expect("at most 400");
-        // The clock counts whole milliseconds, so charge at least one for every transfer.
+        // Count every transfer as at least one millisecond long. The clock has only millisecond
+        // resolution, so a fast transfer would otherwise cause no pause.
         let pause = ((now - began).max(1) * percent).div_ceil(100);
         self.resume_at = (self.resume_at.max(now) + pause).min(now + PAUSE_MS_MAX);
         Some(self.resume_at)

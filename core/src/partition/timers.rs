@@ -12,7 +12,7 @@ pub(super) enum Timer {
     KeepAlive,
     /// Check whether the image shows the newer leader that a follower reported.
     Replaced,
-    /// Resend a replication item that a follower could not accept.
+    /// Send a partition's records again to a follower that could not accept them.
     Retry(BrokerId, TopicPartition),
     /// A link's backoff, or a pause of its throttle, ends.
     Link(BrokerId),

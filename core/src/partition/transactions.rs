@@ -1,9 +1,9 @@
 //! A replica's view of the transactions in its log: the open transactions, the aborted records, and
 //! the last stable offset.
 //!
-//! This state is derived from the list of the log's transactional batches, which the store
-//! persists. The store drops the entries that no longer matter: those for committed records, and
-//! those for commit markers that are followed by a visible record.
+//! This state is derived from a list of the log's transactional batches, which the store persists.
+//! Two kinds of entry are no longer needed, and are removed from that list: batches of committed
+//! transactions, and commit markers that are followed by a record that readers can see.
 
 mod aborted;
 mod admission;
@@ -24,9 +24,9 @@ pub struct TransactionBatch {
     pub producer: ProducerEpoch,
     /// Whether the batch holds records, a commit marker or an abort marker.
     pub part: Part,
-    /// Its first offset.
+    /// The offset of the batch's first record.
     pub base_offset: Offset,
-    /// The offset after its last one.
+    /// The offset after the batch's last record.
     pub end_offset: Offset,
 }
 
@@ -60,10 +60,11 @@ pub struct TransactionsView(Option<Arc<Known>>);
 struct Known {
     /// The base offset of the first batch whose transaction has no marker below the high watermark.
     unstable_from: Option<Offset>,
-    /// The most recent run of markers and aborted records below `unstable_from`.
+    /// The last range of consecutive offsets below `unstable_from` that holds only transaction
+    /// markers and aborted records. Readers of committed records skip these offsets.
     hidden: Range<Offset>,
     aborted: Aborted,
-    /// By producer id.
+    /// The open transactions, by producer id.
     open: Arc<BTreeMap<u64, OpenTransaction>>,
 }
 
@@ -77,13 +78,15 @@ impl ReplicaView {
         })
     }
 
-    /// Returns the offset after the last record that readers of committed records get.
+    /// Returns the offset after the last record that is visible to readers of committed records.
+    /// This is the last stable offset, minus any markers and aborted records directly before it.
     pub fn visible_end(&self) -> Offset {
         let stable = self.last_stable();
         let known = self.transactions.0.as_ref();
         let hidden = known.map(|known| &known.hidden);
 
-        // Markers and aborted records at the end of the stable range do not count.
+        // If the offsets directly before the last stable offset hold only markers and aborted
+        // records, the visible records end before those offsets.
         let last_run = hidden.filter(|run| run.end >= stable);
         last_run.map_or(stable, |run| run.start.max(self.log_start).min(stable))
     }
@@ -126,7 +129,8 @@ impl ReplicaView {
     }
 }
 
-/// The transactions of one log. For a log without transactions, this is the size of one pointer.
+/// The transaction state of one log. It is allocated on first use, so a log without transactions
+/// needs only the space of one pointer.
 #[derive(Debug, Default)]
 pub(super) struct Transactions(Option<Box<State>>);
 
@@ -137,9 +141,10 @@ struct State {
     unstable: VecDeque<TransactionBatch>,
     /// The markers in `unstable`, by producer id and offset.
     markers: BTreeMap<(u64, Offset), Part>,
-    /// The commit markers in [`Known::hidden`], which the store still needs.
+    /// The offsets of the commit markers in [`Known::hidden`]. The store must keep tracking these
+    /// markers, so that the hidden range can be rebuilt after a restart.
     hidden_commits: Vec<Offset>,
-    /// The base offsets of batches that the store may remove from its list.
+    /// The base offsets of the transactional batches that the store no longer needs to track.
     resolved: Vec<Offset>,
 }
 
@@ -164,8 +169,8 @@ impl Transactions {
         self.0.as_ref()?.known.open.get(&producer_id).copied()
     }
 
-    /// Forgets batches at and above the log's new end. They are above the high watermark, so none
-    /// is stable.
+    /// Forgets the transactional batches at and above `to`, the log's new end. Only `unstable` can
+    /// contain such batches, because a log is never truncated below its high watermark.
     pub(super) fn truncate(&mut self, to: Offset) {
         let Some(state) = &mut self.0 else { return };
         state.unstable.retain(|batch| batch.base_offset < to);
@@ -268,8 +273,9 @@ impl State {
             return;
         }
 
-        // Readers skip everything else: markers and aborted records. If a visible record precedes
-        // this batch, a new run begins, and the store no longer needs the old run's commit markers.
+        // The batch is a marker or holds aborted records, so add it to the range that readers skip.
+        // If a visible record lies between that range and this batch, start a new range. The store
+        // then no longer needs to track the commit markers of the old range.
         if self.known.hidden.end != start {
             self.resolved.append(&mut self.hidden_commits);
             self.known.hidden.start = start;

@@ -15,7 +15,7 @@ pub(super) struct Writes {
     /// The writes that are issued but not synced, oldest first.
     outstanding: VecDeque<Outstanding>,
     synced: Option<WriteId>,
-    /// The responses to leaders that wait for each write.
+    /// For each write, the replication responses that must not be sent until that write is synced.
     responses: BTreeMap<WriteId, Vec<(RequestId, ReplicateReply)>>,
 }
 
@@ -31,8 +31,9 @@ impl Writes {
         WriteId(self.issued)
     }
 
-    /// Returns a partition's staged change for the caller to extend. The log bounds are filled in
-    /// when the write is issued.
+    /// Returns the partition's entry in the next disk write, and creates the entry if needed. The
+    /// caller adds its changes to the entry. The log start, log end and high watermark are filled
+    /// in when the write is issued.
     pub(super) fn stage(&mut self, partition: TopicPartition, log: &mut Log) -> &mut ReplicaWrite {
         log.touch(self.id());
         self.staged
@@ -53,8 +54,9 @@ impl Writes {
         self.staged.keys().copied()
     }
 
-    /// Returns whether batches are staged for the partition. A truncation in the same write would
-    /// be applied before them.
+    /// Returns whether the next disk write already appends batches to the partition. A truncation
+    /// must not be added to such a write, because the store would apply it before appending those
+    /// batches.
     pub(super) fn appends(&self, partition: TopicPartition) -> bool {
         self.staged
             .get(&partition)
@@ -99,7 +101,7 @@ impl Replicas {
             return;
         }
 
-        // Evictions may stage further changes, which belong to this write.
+        // Evict producers first, so that the resulting changes become part of this write.
         self.expire_producers();
         let id = self.writes.id();
         self.writes.issued += 1;
@@ -121,8 +123,9 @@ impl Replicas {
             self.moved.remove(partition);
         }
 
-        // The removed receipts are attached to the last partition's change, so that the store
-        // removes them only after it has added all new receipts.
+        // List the idempotency key receipts to delete in the last partition's entry. The store
+        // applies the entries in order, so it deletes these receipts only after it has added all
+        // new ones.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
@@ -141,7 +144,8 @@ impl Replicas {
     pub(super) fn handle_written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
 
-        // A leader's own sync may advance its high watermark, so the partitions must be settled.
+        // Mark the written partitions as changed. If this broker is the leader, its own sync may
+        // allow the high watermark to advance.
         while let Some(write) = self.writes.outstanding.pop_front_if(|write| write.id <= id) {
             for partition in write.partitions {
                 let Some(replica) = self.replicas.get_mut(&partition) else {
@@ -153,7 +157,8 @@ impl Replicas {
             }
         }
 
-        // Only now may a follower acknowledge these records to their leader.
+        // Send the replication responses that were waiting for these writes. A follower may
+        // acknowledge records to its leader only after they are synced.
         while let Some(oldest) = self.writes.responses.first_entry()
             && *oldest.key() <= id
         {

@@ -313,7 +313,7 @@ impl Work {
 
         // Storing settings creates a work queue. If the group is a consumer group, reject a request
         // that only sets `paused: false`, so that the request does not turn the group into a work
-        // queue.
+        // queue. Pausing a consumer group is rejected too.
         let resume = SettingsChange {
             paused: Some(false),
             ..SettingsChange::default()

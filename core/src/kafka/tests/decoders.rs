@@ -90,8 +90,9 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         }
         Api::OffsetDelete => groups::offsets::delete(from).map(text),
         Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
-        // Leave out a topic's inner lists, such as the setting names to filter by, because they do
-        // not make the response larger.
+        // For CreateTopics and DescribeConfigs, return only the topic or resource names. Duplicates
+        // in their nested lists, such as setting names, do not make the response larger, so the
+        // tests need not check those lists.
         Api::CreateTopics => Ok(admin::create_topics(from)?
             .0
             .iter()
@@ -131,13 +132,14 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::OffsetForLeaderEpoch => requests::epoch_ends(from, v).map(text),
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
-        // The broker reads nothing after the header of this request.
+        // The broker does not read the body of an ApiVersions request, so there is nothing to
+        // decode. Return the text that the tests expect.
         Api::ApiVersions => Ok(text("orders")),
     }
 }
 
-/// Writes fields up to the end of their structure, or skips them if `to` is `None`. Every array has
-/// `times` equal elements.
+/// Encodes the layout's `fields` up to the end of the current structure. If `to` is `None`, the
+/// fields are skipped instead. Every array is written with `times` identical elements.
 fn write(
     mut to: Option<&mut Writer>,
     fields: &mut std::str::Split<'_, char>,
@@ -206,7 +208,7 @@ fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
     Api::ALL.into_iter().flat_map(versions).collect()
 }
 
-/// The size of the header of these requests in bytes, without tagged fields.
+/// The header size of the generated test requests in bytes, excluding tagged fields.
 const HEAD: usize = 10;
 
 fn read(frame: &[u8]) -> Option<String> {

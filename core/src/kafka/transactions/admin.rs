@@ -160,14 +160,16 @@ pub fn producers(to: &mut Writer, all: &[OfTopic<Result<Vec<ActiveProducer>, Cod
                 .i32(it.producer.epoch.into());
             to.i32(it.last_sequence.map_or(-1, u32::cast_signed))
                 .i64(it.last_timestamp_ms);
-            // The coordinator epoch of every marker is 0.
+            // The coordinator epoch of the producer's last transaction marker, or −1 if it has no
+            // marker. Pubsub writes all markers with coordinator epoch 0.
             to.i32(if it.has_marker { 0 } else { -1 });
             to.i64(it.open_since.map_or(-1, u64::cast_signed)).tags();
         });
     });
 }
 
-/// The markers of one producer in a WriteTxnMarkers request, and whether they commit.
+/// One producer's entry in a WriteTxnMarkers request: the producer, whether the markers commit
+/// (true) or abort (false), and the partitions to write them to.
 pub type Markers<T> = ((ProducerEpoch, bool), Vec<OfTopic<T>>);
 
 /// Reads a WriteTxnMarkers request.

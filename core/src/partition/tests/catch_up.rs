@@ -113,7 +113,8 @@ fn most_publishes_do_not_wait_for_a_follower_that_catches_up() {
         }
     });
     waits.sort_unstable();
-    // A publish takes 1 ms on an idle link.
+    // A publish takes 1 ms on an idle link. Despite the catch-up, two thirds of the publishes must
+    // take at most 2 ms.
     assert!(waits[waits.len() * 2 / 3] <= 2, "{waits:?}");
     assert!(took < 6 * FULL_SPEED_MS, "{took} ms");
 }
@@ -126,7 +127,8 @@ fn a_follower_catches_up_although_publishers_use_most_of_its_link() {
             world.publish(1, batch.clone(), Acks::Leader);
         }
     });
-    // Two fifths of the link are left for the backlog.
+    // The publishes use three fifths of the link's bandwidth. Only two fifths remain for the
+    // backlog, so allow 5/2 times as long for the catch-up.
     assert!(took < 6 * FULL_SPEED_MS * 5 / 2, "{took} ms");
 }
 

@@ -1,4 +1,5 @@
-//! Idempotency keys: a publish is stored once within its window, whichever replica leads.
+//! Tests of idempotency keys. A publish that is retried within the deduplication window is stored
+//! only once, even if the leader changes.
 
 use super::super::*;
 use super::world::*;

@@ -14,7 +14,8 @@ fn idle(mut world: World) -> World {
     world
 }
 
-/// Returns the numbers of requests, items and view updates that `work` causes.
+/// Runs `work`, and returns how many replication requests, partition entries (items) in those
+/// requests, and replica view updates it caused.
 fn cost(world: &mut World, work: impl FnOnce(&mut World)) -> (u64, usize, u64) {
     world.pushes = 0;
     world.items = 0;
@@ -108,8 +109,8 @@ fn a_log_start_that_was_lost_on_the_way_is_sent_again() {
     assert_eq!(world.view(3).log_start, 1);
 }
 
-/// Returns a world in which broker 3 was fenced and left the ISR, and has been unresponsive for too
-/// long to rejoin.
+/// Returns a test cluster in which broker 3 was fenced and removed from the ISR. Its last response
+/// is so old that it must respond again before it can rejoin.
 fn with_a_silent_outsider() -> World {
     let mut world = idle(World::new(1).without_keep_alives());
     world.fence(3);
@@ -139,8 +140,9 @@ fn a_member_that_joins_while_leadership_is_being_confirmed_is_asked_too() {
     let mut world = with_a_silent_outsider();
     world.unfence(3);
     world.learn(1);
-    // Broker 3 is not in the ISR yet. The replication request whose response lets it join was sent
-    // before this confirmation began.
+    // Start a leadership confirmation while broker 3 is about to rejoin the ISR. The replication
+    // request in flight to broker 3 was sent before the confirmation began, so the leader must send
+    // it another request.
     world.step(
         1,
         Input::Confirm {
@@ -219,7 +221,8 @@ fn a_partition_gets_its_read_although_those_that_waited_before_it_need_none_any_
     world.cut.insert((1, 3));
     world.learn_all();
     for index in 0..=last.partition {
-        // The second batch pushes the first out of memory.
+        // Append two large batches. The second evicts the first from the leader's memory, so the
+        // leader must read the first from disk for broker 3.
         for _ in 0..2 {
             world.append(
                 1,

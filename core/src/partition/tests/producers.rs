@@ -182,7 +182,7 @@ fn bounded() -> World {
 fn published_to(world: &mut World, partition: u32, batch: Batch) -> Result<bool, AppendError> {
     let ticket = world.append(1, part(partition), batch, Acks::All);
     world.step(1, Input::Flush { now_ms: 5 });
-    // Long enough for the high watermark to be written.
+    // Run long enough for the high watermark to be written to disk.
     world.run(1_500);
     world.nodes[&1].acked[&ticket]
         .clone()

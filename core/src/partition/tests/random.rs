@@ -20,8 +20,8 @@ enum Step {
     Wipe(u32),
     Fence(u32),
     Unfence(u32),
-    /// Trims a broker's log to this many offsets below the high watermark, which is often inside a
-    /// batch.
+    /// Deletes the oldest records on the given broker, and keeps the given number of records below
+    /// the high watermark. The new log start is often inside a batch.
     Trim(u32, u64),
     Confirm(u32),
     Wait(u64),
@@ -51,7 +51,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 struct Run {
-    /// The highest low watermark of each leader epoch.
+    /// For each leader epoch, the highest low watermark that its leader has reported. Records below
+    /// a low watermark must stay deleted.
     deleted: BTreeMap<LeaderEpoch, Offset>,
     world: World,
     acked: Vec<(u64, u64)>,
@@ -112,7 +113,8 @@ impl Run {
             }
             Step::Restart(id) => self.restart(id),
             Step::Wipe(id) => {
-                // R1 guarantees that records survive the loss of `min_isr - 1` volumes.
+                // Wipe at most one volume per run. R1 only guarantees that records survive the loss
+                // of `min_isr - 1` volumes, and `min_isr` is 2.
                 if self.wipes == 0 {
                     self.wipes += 1;
                     world.wipe(id);
@@ -143,7 +145,8 @@ impl Run {
         self.check_deleted();
     }
 
-    /// Checks that no later leader has a record below a reported low watermark.
+    /// Checks that deleted records do not reappear: once a leader has reported a low watermark, no
+    /// later leader may have a record below it.
     fn check_deleted(&mut self) {
         let views = self
             .world
@@ -254,8 +257,8 @@ impl Run {
         }
         self.world.learn_all();
         self.world.run(4_000);
-        // Uncommitted records may stay on a follower until the leader has other records at those
-        // offsets.
+        // Publish more records, so that all logs become equal. A follower keeps its uncommitted
+        // records until the leader sends different records for those offsets.
         let leader = self.world.entry().leader.expect("there is one").0;
         let last = self.world.publish(leader, records(40, "end"), Acks::All);
         self.world.run(1_000);

@@ -1,4 +1,4 @@
-//! Commits that all partitions of a leader share.
+//! Tests of group commit, in which the records of all partitions of a leader share one commit.
 
 use super::world::{World, part, records};
 use crate::partition::rounds::{IN_FLIGHT_MS, RETURN_MS_MAX, RETURN_MS_MIN};

@@ -181,8 +181,9 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
         .iter()
         .any(|packet| matches!(packet, Packet::Alter(_)));
     assert!(!found);
-    // Broker 3 reports an empty log. The high watermark is 0, so that log technically has all
-    // records below the high watermark.
+    // Broker 3 reports an empty log. It has reached the new leader's high watermark, which is
+    // still 0. It must not join the ISR, because it lacks the records that the previous leader may
+    // have committed.
     let outcomes = vec![ReplicateOutcome::Diverged {
         epoch: LeaderEpoch(0),
         end_offset: 0,
@@ -825,7 +826,8 @@ fn empty_image_deletes_everything() {
     );
 }
 
-/// The leader missed the follower's acknowledgement, and compacted its own log in the meantime.
+/// The leader did not receive the follower's acknowledgement, and has since compacted the records
+/// into a gap batch. The follower must append only the part of the gap that its log lacks.
 #[test]
 fn of_a_gap_a_follower_takes_what_its_log_lacks() {
     let mut world = settled();

@@ -155,8 +155,8 @@ fn a_producer_with_an_open_transaction_is_not_forgotten() {
     assert_eq!([0, 1, 2, 3].map(is_known), [true, false, false, true]);
 }
 
-/// Returns the last stable offset, the visible end and the aborted offsets, by a scan of
-/// single-record batches.
+/// Computes the expected last stable offset, visible end and aborted offsets by scanning the whole
+/// log. Every batch in `log` must have exactly one record.
 fn scanned(log: &[Batch], view: &ReplicaView) -> (Offset, Offset, Vec<Offset>) {
     let committed = log
         .iter()
@@ -251,7 +251,8 @@ fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
         number: None,
     };
     let mut sent = marker.batch(0).to_kafka().unwrap().to_vec();
-    // Keep only the attribute "transactional", set the sequence, and compute the checksum again.
+    // Turn the marker into an ordinary transactional batch: clear all attributes except
+    // "transactional", set the sequence number, and recompute the checksum.
     sent[22] = 0x10;
     sent[53..57].copy_from_slice(&sequence.to_be_bytes());
     let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &sent[21..]);

@@ -1,5 +1,5 @@
-//! Deleting records on request: the log may start inside a batch, and the low watermark shows when
-//! that is durable.
+//! Tests of deleting records on request. The new log start may lie inside a batch, and the low
+//! watermark shows when the deletion is durable.
 
 use super::super::*;
 use super::world::*;

@@ -1,5 +1,5 @@
-//! A test cluster: three brokers with their disks, a network that delivers packets on demand, and a
-//! controller that is a single atomic register.
+//! A test cluster with three brokers and their disks. The network delivers packets only when a test
+//! requests it. The controller is simulated by a single image that tests change directly.
 
 use super::super::*;
 use crate::control::Ticket;
@@ -85,7 +85,8 @@ impl Disk {
         assert!(write.high_watermark <= write.log_end);
     }
 
-    /// Replaces committed batches with gaps, as compaction does when their keys have newer records.
+    /// Simulates compaction by replacing committed batches with gap batches. `dead` is a bit mask
+    /// that selects the batches to replace, by base offset modulo 64.
     fn compact(&mut self, high_watermark: Offset, dead: u64) {
         self.high_watermark = self.high_watermark.max(high_watermark);
         let mut left: Vec<Batch> = Vec::new();
@@ -165,9 +166,10 @@ pub(super) struct World {
     pub(super) rules: Rules,
     pub(super) pushes: u64,
     pub(super) items: usize,
-    /// The number of view updates.
+    /// The number of times that a broker has published a new `ReplicaView`.
     pub(super) shown: u64,
-    /// Whether the logs are compared after every step, which is slow for large ones.
+    /// Whether to check the replicas' logs against the committed records after every step. The
+    /// check is slow for large logs.
     pub(super) checked: bool,
     keep_alives: bool,
     tickets: u64,
@@ -266,8 +268,8 @@ impl World {
         world
     }
 
-    /// Disables keep-alives. With few partitions, they would quickly hide any update that a rule
-    /// forgot to send.
+    /// Disables keep-alives. With few partitions, keep-alives would soon deliver any update that
+    /// the leader failed to send, and would hide that bug from the test.
     pub(super) fn without_keep_alives(mut self) -> Self {
         self.keep_alives = false;
         for machine in self
@@ -471,8 +473,8 @@ impl World {
         }
     }
 
-    /// Checks R2 and R3 after every step: a leader's commits extend the committed log, and each
-    /// replica's readable records are part of that log.
+    /// Checks R2 and R3 after every step. The test keeps a reference log of all committed records.
+    /// A leader may only extend that log, and each replica's readable records must match it.
     fn check(&mut self, id: u32) {
         let node = &self.nodes[&id];
         for (partition, view) in &node.views {
@@ -647,7 +649,7 @@ impl World {
         }
     }
 
-    /// Applies the controller's rule for ISR changes.
+    /// Handles an ISR change request as the controller would.
     pub(super) fn alter(&mut self, alter: &AlterIsr) {
         let image = Arc::clone(&self.image);
         let index = usize::try_from(alter.partition.partition).unwrap();
@@ -725,8 +727,8 @@ impl World {
             .collect()
     }
 
-    /// Returns the epoch of every offset of partition 0 on a broker's disk, whether or not a record
-    /// is left there.
+    /// Returns the leader epoch of every offset of partition 0 on a broker's disk, including
+    /// offsets whose records were compacted away.
     pub(super) fn epochs(&self, id: u32) -> Vec<(Offset, u32)> {
         let disk = self.nodes[&id].disk.get(&part(0));
         let batches = disk.into_iter().flat_map(|disk| &disk.batches);
@@ -739,7 +741,8 @@ impl World {
 
     pub(super) fn compact(&mut self, id: u32, dead: u64) {
         let node = self.node(id);
-        // Compaction can only have read records that the process has made visible.
+        // Compact only below the high watermark that the broker has published to readers, because
+        // real compaction cannot read beyond it.
         let Some(shown) = node.views.get(&part(0)).map(|view| view.high_watermark) else {
             return;
         };

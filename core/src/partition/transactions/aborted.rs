@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 const CHUNK: usize = 512;
 
-/// Offset ranges in ascending order. They are stored in shared chunks, so a change copies little
-/// data while readers hold an older snapshot.
+/// Offset ranges in ascending order. The ranges are stored in reference-counted chunks that are
+/// shared with readers' snapshots, so a change copies only the affected chunk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Aborted(Arc<Vec<Arc<Vec<Range<Offset>>>>>);
 
@@ -19,7 +19,7 @@ impl Aborted {
         range.contains(&offset).then_some(range.end)
     }
 
-    /// Adds a range above all others.
+    /// Adds a range, which must start at or after the end of all existing ranges.
     pub(super) fn push(&mut self, range: Range<Offset>) {
         let chunks = Arc::make_mut(&mut self.0);
         let Some(chunk) = chunks

@@ -49,8 +49,9 @@ impl Log {
             return Verdict::Refused(ProducerFenced { epoch });
         }
 
-        // Only the first batch of a transaction must carry its number. A marker's sequence is the
-        // number of the transaction that it ended.
+        // Check that the batch does not belong to a transaction that has already ended. The last
+        // marker stores the number of the transaction that it ended in its sequence field. Only the
+        // first batch of a transaction has to carry a transaction number.
         let has_not_ended = |number: TransactionNumber| {
             last_marker
                 .is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))
@@ -84,8 +85,9 @@ impl Log {
             return Verdict::New;
         }
 
-        // A coordinator repeats a marker until every partition has it. A repetition must not end
-        // the producer's next transaction.
+        // A coordinator resends a marker until every partition has it, so a partition can receive
+        // the same marker twice. Treat the second copy as a duplicate, so that it does not end the
+        // producer's next transaction.
         let number = TransactionNumber(numbered.first_sequence);
         if let Some(last) = self.producers.last(numbered.id)
             && !number.is_after(TransactionNumber(last.producer.first_sequence))
