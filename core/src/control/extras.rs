@@ -326,4 +326,41 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_controller_gets_three_settings_as_extras() {
+        let text = r#"{"min_isr":2,"partitioner":"murmur2","dedup_window_ms":null,"kafka_settings":{"a":"b"}}"#;
+        let settings: TopicPatch = serde_json::from_str(text).unwrap();
+        let request = TopicCreation::new("a", settings.clone());
+        let changes = [
+            TopicChange::Create {
+                request,
+                id: ID,
+                take_ownership: false,
+            },
+            TopicChange::Alter {
+                settings,
+                take_ownership: false,
+            },
+        ];
+
+        for change in changes {
+            let change = Change::topic(TopicName::try_from("a").unwrap(), None, change);
+            let Change::Topic { change, extras, .. } = change else {
+                panic!("not a change of a topic")
+            };
+            let rest = serde_json::to_string(&change).unwrap();
+            assert!(rest.contains("min_isr"), "{rest}");
+            for name in ["partitioner", "dedup_window_ms", "kafka_settings"] {
+                assert!(!rest.contains(name), "{rest}");
+            }
+
+            let expected = Extras {
+                partitioner: Some(Partitioner::Murmur2),
+                dedup_window_ms: Some(None),
+                ..set(&[("a", "b")])
+            };
+            assert_eq!(extras, expected);
+        }
+    }
 }

@@ -154,7 +154,10 @@ pub fn delete(group: GroupId) -> Request<()> {
 /// Notifies a topic's work queues that records were purged. `log_starts` has the new first offset
 /// of each partition.
 pub fn purged(topic: TopicId, log_starts: Vec<(u32, Offset)>) -> Request<()> {
-    Request::new(GroupRequest::Purged { topic, log_starts }, done)
+    // The request goes to every coordinator, and their replies are merged into an empty list.
+    Request::new(GroupRequest::Purged { topic, log_starts }, |reply| {
+        matches!(reply, GroupReply::Listed(_) | GroupReply::Done).then_some(())
+    })
 }
 
 /// Sets a group's committed offsets.

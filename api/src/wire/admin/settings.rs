@@ -4,8 +4,11 @@ use super::{Partitioner, present};
 use crate::ids::BrokerId;
 use crate::record::Compression;
 use crate::topic::TopicConfig;
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// Defines a builder method for each listed field. Other crates need these methods because they
 /// cannot use struct literal syntax for a non-exhaustive struct.
@@ -22,7 +25,7 @@ macro_rules! setters {
 
 /// Body of `PATCH /admin/topics/{name}`. An omitted setting keeps its value. In a new topic, it gets its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AlterTopicRequest))]
 #[non_exhaustive]
 pub struct TopicPatch {
@@ -119,7 +122,7 @@ impl TopicPatch {
 
 /// Body of `POST /admin/topics`. You can also send each field as a query parameter instead.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = CreateTopicRequest))]
 #[non_exhaustive]
 pub struct TopicCreation {
@@ -235,5 +238,67 @@ impl TopicCreation {
         with_partitioner(partitioner: Option<Partitioner>);
         with_dedup_window_ms(dedup_window_ms: Option<Option<u64>>);
         with_kafka_settings(kafka_settings: BTreeMap<String, Option<String>>);
+    }
+}
+
+/// Implements serde's traits with the functions that `remote = "Self"` derives, but accepts only
+/// objects. The derived code would also accept an array, and assign its elements to the fields in
+/// order.
+macro_rules! serialize_as_object {
+    ($name:ident) => {
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                $name::serialize(self, to)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                struct Object;
+
+                impl<'de> Visitor<'de> for Object {
+                    type Value = $name;
+
+                    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                        f.write_str("an object with topic settings")
+                    }
+
+                    fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<$name, A::Error> {
+                        $name::deserialize(MapAccessDeserializer::new(members))
+                    }
+                }
+
+                from.deserialize_map(Object)
+            }
+        }
+    };
+}
+
+serialize_as_object!(TopicPatch);
+serialize_as_object!(TopicCreation);
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::from_str;
+
+    #[test]
+    fn null_differs_from_an_omitted_setting() {
+        let text = r#"{"retention_ms":null,"dedup_window_ms":null,"kafka_settings":{"a":null}}"#;
+        let patch: TopicPatch = from_str(text).unwrap();
+        assert_eq!(patch.retention_ms, Some(None));
+        assert_eq!(patch.dedup_window_ms, Some(None));
+        assert_eq!(patch.retention_bytes, None);
+        assert_eq!(serde_json::to_string(&patch).unwrap(), text);
+    }
+
+    #[test]
+    fn arrays_and_unknown_members_are_refused() {
+        assert!(from_str::<TopicPatch>("[3]").is_err());
+        assert!(from_str::<TopicCreation>(r#"["a",3]"#).is_err());
+
+        let error = from_str::<TopicCreation>(r#"{"name":"a","other":1}"#).unwrap_err();
+        assert!(error.to_string().contains("`other`"), "{error}");
     }
 }
