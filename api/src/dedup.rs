@@ -50,7 +50,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Returns the layout of a topic.
+    /// Returns the layout for a publish to a topic that has this partitioner and this number of
+    /// partitions.
     pub fn new(partitioner: Partitioner, partitions: u32) -> Self {
         // With a single partition, every partitioner gives the same result, so the default
         // partitioner is stored.
@@ -79,7 +80,8 @@ impl Layout {
 /// Describes the request that an idempotency key was used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyUse {
-    /// See [`fingerprint::Fingerprint`].
+    /// A hash of the request's records and destination. It shows whether a later request with the
+    /// same idempotency key is the same request. See [`fingerprint::Fingerprint`].
     pub fingerprint: u64,
     /// How the request's records were divided among partitions.
     pub layout: Layout,
@@ -88,14 +90,15 @@ pub struct KeyUse {
 /// The idempotency key of a publish request, with the details needed to deduplicate the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The topic that the request publishes to. Delayed records are appended to a different,
-    /// internal topic.
+    /// The topic that the request publishes to. This is the destination topic even for delayed
+    /// records, although those are first appended to an internal topic.
     pub topic: TopicId,
     /// The hash of the idempotency key.
     pub key: KeyHash,
-    /// The request's fingerprint and layout.
+    /// The request's fingerprint (a hash of its records and destination), and how its records were
+    /// divided among partitions.
     pub used: KeyUse,
-    /// How long replicas remember the key.
+    /// The deduplication window: how long replicas remember the idempotency key, in milliseconds.
     pub window_ms: u32,
 }
 
@@ -143,11 +146,15 @@ impl Claim {
 pub struct Receipt {
     /// The hash of the request's idempotency key.
     pub key: KeyHash,
-    /// The request's fingerprint and layout.
+    /// The request's fingerprint (a hash of its records and destination), and how its records were
+    /// divided among partitions.
     pub used: KeyUse,
-    /// The index of the piece's first record in the request.
+    /// Identifies the piece, which is the part of the publish request that is appended to one
+    /// partition. The value is the index of the piece's first record among all records of the
+    /// request.
     pub piece: u32,
-    /// The index of the piece's first record in the batch.
+    /// The index of the piece's first record in the stored batch. A piece is the part of a publish
+    /// request that is appended to one partition.
     pub delta: u32,
 }
 
@@ -155,7 +162,8 @@ pub struct Receipt {
 /// window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipts {
-    /// See [`Claim::topic`].
+    /// The topic that the requests published to. For delayed records, this differs from the
+    /// internal topic that stores the batch.
     pub topic: TopicId,
     /// The batch's first offset when it was appended.
     pub base_offset: Offset,
@@ -167,7 +175,7 @@ pub struct Receipts {
     pub list: Arc<[Receipt]>,
 }
 
-/// Receipts on disk.
+/// Deduplication receipts as they are stored on disk, together with their id in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredReceipts {
     /// An id that is unique across all replicas on a broker. Ids increase, so that a database

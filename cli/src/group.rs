@@ -111,7 +111,7 @@ pub(crate) enum GroupCommand {
     },
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub group` subcommand.
 pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List { output, connection } => {

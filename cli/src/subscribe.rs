@@ -25,10 +25,12 @@ use tokio::time::Instant;
 
 /// How long one request is retried across the brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(5);
-/// The pause after a request has failed for `RETRY_DEADLINE`.
+/// The pause before a request is sent again, usually after all of its attempts within
+/// `RETRY_DEADLINE` have failed. It is also the pause before end offsets are fetched again, if they
+/// may have come from a lagging replica.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long to wait at startup for a broker to respond. It exceeds an election plus a session
-/// timeout.
+/// How long the command waits at startup for a broker to respond. It is longer than a controller
+/// election and a session timeout combined.
 const START_WAIT: Duration = Duration::from_secs(30);
 /// The longest time that a poll waits for records with `--until-end`. A short wait is enough,
 /// because the command reads only records that already exist. A poll for those returns immediately,

@@ -1,4 +1,4 @@
-//! `pubsub transaction`: list, abort.
+//! `pubsub transaction`: lists and aborts Kafka transactions.
 
 use crate::connection::Connection;
 use crate::exit::Failure;

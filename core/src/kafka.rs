@@ -189,7 +189,7 @@ pub enum HeadError {
         /// The correlation id, which the response echoes.
         correlation: i32,
     },
-    /// See [`Malformed`].
+    /// The request header is truncated or contains an impossible value.
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }

@@ -20,11 +20,13 @@ pub(crate) const QUESTIONS_MAX: usize = 64;
 
 /// A request to the task that schedules the delayed records of one internal partition.
 pub(crate) enum Question {
-    /// Returns the number of pending publishes for a topic.
+    /// Returns the number of a topic's delayed publishes that are still pending.
     Count(TopicId, oneshot::Sender<usize>),
-    /// Returns the number of pending bytes for each topic.
+    /// Returns the total size in bytes of each topic's pending delayed records.
     Bytes(oneshot::Sender<BTreeMap<TopicId, u64>>),
-    /// See [`pubsub_core::delay::Pending::summary`].
+    /// Counts the pending delayed records of `topic`, and lists up to `limit` of its pending
+    /// publishes. The list starts at `from`, which is a due time and the offset at which a publish
+    /// was first stored. See [`pubsub_core::delay::Pending::summary`].
     List {
         topic: TopicId,
         from: (i64, Offset),
@@ -71,13 +73,15 @@ impl Delayed {
         self.0.lock().expect("no holder of this lock panics")
     }
 
-    /// Returns the total number of pending publishes.
+    /// Returns the number of pending delayed publishes, summed over all partitions of the internal
+    /// delay topic that this broker leads.
     pub(crate) fn waiting(&self) -> usize {
         self.counts().values().map(|(count, _)| count).sum()
     }
 
-    /// Returns the inbox of a partition's task. Returns `None` unless this broker leads the
-    /// partition in that epoch and has finished replaying it.
+    /// Returns the inbox of the task that schedules the delayed records of the internal partition
+    /// in `led`. Returns `None` unless this broker leads that partition in the leader epoch in
+    /// `led`, and has finished replaying the partition's log.
     pub(crate) fn task(&self, led: Led) -> Option<mpsc::Sender<Question>> {
         Some(self.counts().get(&led)?.1.clone())
     }
@@ -93,7 +97,9 @@ impl Delayed {
         count.await.ok()
     }
 
-    /// Returns the pending bytes per topic, for each partition whose task responds in time.
+    /// Returns the size in bytes of each topic's pending delayed records, separately for each
+    /// partition of the internal delay topic that this broker leads. A partition is omitted if its
+    /// scheduler task does not respond within `timeout`.
     pub(crate) async fn bytes_by_topic(
         &self,
         timeout: Duration,
@@ -132,8 +138,9 @@ impl Delayed {
         )
     }
 
-    /// Returns whether a batch must be rejected because it adds delayed records to a partition of
-    /// the internal topic that is at its limit.
+    /// Returns whether `batch` must be rejected because it adds delayed records to a full partition
+    /// of the internal delay topic. A partition is full when it has `DELAY_WAITING_MAX` pending
+    /// publishes.
     pub(crate) fn refuses(&self, partition: TopicPartition, batch: &Batch) -> bool {
         let is_full = |(led, (count, _)): (&Led, &(usize, _))| {
             led.0 == partition && *count >= DELAY_WAITING_MAX
@@ -151,7 +158,7 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
-    /// Updates the pending count.
+    /// Sets the number of pending delayed publishes in this handle's partition.
     pub(crate) fn set(&self, waiting: usize) {
         self.all
             .counts()

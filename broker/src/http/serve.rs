@@ -27,7 +27,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(crate) struct App(Arc<AppState>);
 
-/// See [`App`].
+/// The state that all HTTP handlers share. Handlers access it through [`App`].
 pub(crate) struct AppState {
     service: Service,
     /// Request metrics.

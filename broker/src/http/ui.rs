@@ -57,7 +57,7 @@ const FILES: &[(&str, &[u8])] = files![
     "topics.js",
 ];
 
-/// A file as it is served.
+/// A file of the web console, with the values of its HTTP response headers.
 struct Served {
     media_type: &'static str,
     /// A hash of the content, with which browsers revalidate their cached copy.

@@ -14,7 +14,8 @@ const PREFIX_BYTES: usize = 4;
 /// Requests up to this length need no memory budget, so that logins and heartbeats never wait for
 /// memory.
 const UNCHARGED_BYTES_MAX: usize = 4 << 10;
-/// The maximum length of a request before authentication: a token and the fields around it.
+/// The maximum length in bytes of a request from a client that has not authenticated yet. It is
+/// large enough for a SASL request that carries the longest allowed token.
 const LOGIN_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
 /// Why no request could be read.

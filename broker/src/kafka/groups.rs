@@ -74,7 +74,8 @@ pub(super) fn member(named: &groups::Member<'_>) -> Member {
 }
 
 impl Conversation {
-    /// Starts a group request.
+    /// Begins handling a Kafka request about consumer groups, by passing it to the handler for
+    /// `api`.
     pub(super) fn group_request(
         &self,
         api: Api,

@@ -35,7 +35,8 @@ const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
 /// Interval at which the membership is renewed and new partitions are detected.
 const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
-/// Timeout for the first join. It is long enough for a failed coordinator to be replaced.
+/// The timeout for joining the consumer group when a stream is opened. It is long enough for a
+/// failed coordinator to be replaced.
 const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
 /// Pause before retrying partitions that are unavailable, or whose start offset could not be
 /// resolved.
@@ -51,7 +52,9 @@ pub(crate) struct StreamOptions {
     pub(crate) commits: Commits,
     /// The id of the last event that the client received.
     pub(crate) resumed: Option<EventId>,
-    /// Maximum number of records and approximate maximum bytes in one chunk.
+    /// The limits for one chunk, which is a group of events that are written to the client
+    /// together. The first value is the maximum number of records. The second is the approximate
+    /// maximum number of bytes.
     pub(crate) limits: (u32, usize),
 }
 
@@ -59,10 +62,11 @@ pub(crate) struct StreamOptions {
 pub(crate) enum Event {
     /// A member's partitions have changed.
     Rebalance(Rebalanced),
-    /// It is time to report the client's offsets.
+    /// A `control` event is due. That event periodically reports to the client its current offsets
+    /// in each partition.
     Control,
-    /// Pages that were read, which may contain no records. The caller must update
-    /// [`Follower::stream`] with the records that it sends to the client.
+    /// The result of a read: pages of records, each from one partition. The pages may be empty. The
+    /// caller must update [`Follower::stream`] with the records that it sends to the client.
     Records(Filled),
 }
 
@@ -76,7 +80,7 @@ pub(crate) struct Follower {
     pub(crate) high_watermarks: BTreeMap<u32, Offset>,
     renew_at: Instant,
     session_ends: Instant,
-    /// When the last chunk was written.
+    /// When the stream last wrote a chunk of events to its client.
     pub(crate) written_at: Instant,
     /// When the last control event was sent.
     told_at: Instant,
@@ -104,8 +108,9 @@ impl Follower {
                 topic: topic.id,
                 partition,
             };
-            // Look up the log end only if the offset is large enough that it could be far past the
-            // end.
+            // Reject a start offset that is far past the end of the log. An offset that would be
+            // acceptable even for an empty log is acceptable for any log, so the log end need not
+            // be looked up in that case.
             if is_beyond(offset, 0) {
                 let end = service.end_of(&topic, tp).await?;
                 if is_beyond(offset, end) {
@@ -256,7 +261,8 @@ impl Follower {
             .for_each(|(partition, offset)| self.stream.committed(partition, offset));
     }
 
-    /// Joins or renews the membership, using the topic's current metadata.
+    /// Joins the stream's consumer group, or renews its membership in that group. Reloads the
+    /// topic's metadata first.
     async fn join(&mut self) -> ServiceResult<Rebalanced> {
         let asked = Instant::now();
         let image = self.service.image().await?;

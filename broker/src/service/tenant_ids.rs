@@ -116,14 +116,17 @@ impl Context {
             .map(|tenant| scoped_consumer(&tenant, consumer)))
     }
 
-    /// Returns whether exported offsets belong to no tenant, or to one that the caller may see.
+    /// Returns whether the committed offsets in `progress` may be included in an export for the
+    /// caller. They may if they belong to no tenant, if they belong to the caller's tenant, or if
+    /// the caller may read or monitor all topics.
     pub(super) fn lists_progress(&self, progress: &Progress) -> bool {
         tenant_of_reader(&progress.reader())
             .is_none_or(|tenant| self.principal.is_member(tenant) || self.principal.monitors())
     }
 
-    /// Prepares offsets for import by the caller. A member of a tenant can import offsets only for
-    /// that tenant.
+    /// Prepares committed offsets that the caller imports from a backup. A member of a tenant can
+    /// import offsets only for that tenant, so the id of a consumer without a group is scoped to
+    /// the caller's tenant. A caller that manages all topics imports offsets unchanged.
     ///
     /// # Errors
     /// 403 for the offsets of another tenant, unless the caller manages all topics.

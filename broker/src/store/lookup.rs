@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Maximum number of stored bytes that one step indexes.
+/// The maximum number of bytes of stored batches that are read into the key index in one indexing
+/// step.
 const STEP_BYTES: usize = 1 << 20;
 /// The maximum number of offsets that one indexing step covers. `STEP_BYTES` alone is not enough,
 /// because a small compressed batch can contain a very large number of keys.
@@ -143,8 +144,9 @@ impl Store {
             .filter(|_| truncations.is_multiple_of(2))
     }
 
-    /// Returns the replica's index. The index is rebuilt if the log no longer has the records that
-    /// it was built from.
+    /// Returns the state of the replica's key index, after checking that the index still matches
+    /// the log. If the log no longer has the records that the index was built from, the index is
+    /// discarded and a new one is started.
     async fn verified_index(
         &self,
         partition: TopicPartition,

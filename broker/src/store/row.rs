@@ -62,12 +62,12 @@ pub(super) struct Row {
     pub(super) seal: Option<i64>,
     /// The length of the stored data.
     pub(super) bytes: u64,
-    /// Empty if only the header was read.
+    /// The batch's stored bytes, which may be encrypted. Empty if only the header was read.
     pub(super) data: Bytes,
 }
 
 impl Row {
-    /// Encrypts a batch if the broker has a key.
+    /// Builds the row that stores `batch`. The data is encrypted if the broker has a storage key.
     pub(super) fn new(partition: TopicPartition, batch: &Batch, sealer: &Sealer) -> Self {
         let (data, seal) = sealer.seal(partition, batch);
         let header = Header::of(batch);
@@ -140,8 +140,11 @@ impl Row {
 /// Batches to be replaced or removed, in the order of the log.
 pub(super) type Changes = [(Header, Option<Row>)];
 
-/// Returns the items with the changes applied, or `None` if a batch to be changed is not among
-/// them.
+/// Applies `changes` to `items`, a list with one item per stored batch, in log order. `header`
+/// returns the header that identifies an item's batch. For each changed batch, `replace` returns
+/// the new item, or `None` to remove the item.
+///
+/// Returns the new list, or `None` if a batch in `changes` is not found in `items`.
 pub(super) fn changed<T>(
     items: impl IntoIterator<Item = T>,
     changes: &Changes,

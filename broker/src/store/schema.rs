@@ -42,7 +42,7 @@ pub(crate) struct FileKind {
     finish: fn(&Connection) -> rusqlite::Result<()>,
 }
 
-/// `pubsub.sqlite`.
+/// The application id and schema migrations of `pubsub.sqlite`, the main database file for records.
 pub(crate) const RECORDS: FileKind = FileKind {
     application_id: 0x5053_4252,
     migrations: &[
@@ -53,7 +53,8 @@ pub(crate) const RECORDS: FileKind = FileKind {
         checksums::add_to_records(sql).and_then(|()| sql.execute_batch(&views::records()))
     },
 };
-/// `pubsub.sqlite` in its first version with segments, which older files are converted to.
+/// The first schema of `pubsub.sqlite` that supports segments. It has no checksums yet. A file with
+/// an older schema is converted to this one.
 pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind = FileKind {
     migrations: RECORDS.migrations.split_at(UNSEGMENTED + 1).0,
     finish: |_| Ok(()),
@@ -68,7 +69,8 @@ pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
     finish: |_| Ok(()),
     ..RECORDS
 };
-/// `meta.sqlite` and its copy.
+/// The application id and schema migrations of `meta.sqlite`, which stores the election state and
+/// the cluster metadata. The broker keeps two copies of that file, and both use this schema.
 pub(crate) const META: FileKind = FileKind {
     application_id: 0x5053_424d,
     migrations: &[META_1, META_2, META_3, META_4, META_5],
@@ -91,8 +93,9 @@ CREATE TABLE topic_name(topic_id BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT R
 CREATE TABLE key(seal INTEGER PRIMARY KEY, key_id TEXT NOT NULL, salt BLOB NOT NULL, check_value BLOB NOT NULL);
 ";
 
-/// Adds the state of idempotent producers, with one row per batch. The table that it replaces was
-/// never written.
+/// Adds the table `producer_batch`, which stores the state of idempotent producers with one row per
+/// batch. Also drops the table `producer`. This loses no data, because no release wrote to that
+/// table.
 const RECORDS_2: &str = "
 DROP TABLE producer;
 CREATE TABLE producer_batch(part INTEGER NOT NULL, pid BLOB NOT NULL, base_offset INTEGER NOT NULL, pepoch INTEGER NOT NULL,
@@ -119,7 +122,9 @@ CREATE TABLE compaction(part INTEGER PRIMARY KEY, clean_end INTEGER NOT NULL, re
     settling_end INTEGER, settling_since INTEGER);
 ";
 
-/// Adds the head, the catalog and transactions. It runs only on a new file.
+/// Adds the tables for the head (the staging area for new batches), for the catalog of segments and
+/// for transactions. This migration runs only when a new file is created. A file with an older
+/// schema is converted instead of being upgraded in place.
 const RECORDS_7: &str = "
 DROP TABLE batch;
 ALTER TABLE volume ADD COLUMN head INTEGER NOT NULL DEFAULT 0;
@@ -145,8 +150,8 @@ CREATE TABLE transaction_batch(part INTEGER NOT NULL, base_offset INTEGER NOT NU
 /// Adds checksums. [`checksums::add_to_records`] does the work.
 const RECORDS_8: &str = "";
 
-/// A segment. The broker finds batches by their ids alone; the column `base_offset` is for the
-/// views.
+/// The schema of a segment file. The broker looks up batches only by the column `id`. The column
+/// `base_offset` exists only for the SQL views.
 const SEGMENT_1: &str = "
 CREATE TABLE volume(storage_id BLOB NOT NULL, segment INTEGER NOT NULL);
 CREATE TABLE part(id INTEGER PRIMARY KEY, topic_id BLOB NOT NULL, no INTEGER NOT NULL, topic TEXT NOT NULL);
@@ -171,7 +176,9 @@ const META_2: &str = "
 ALTER TABLE volume ADD COLUMN voted_storage BLOB;
 ";
 
-/// Adds the boot count that the records file had when it was last opened.
+/// Adds a table that stores the broker's boot count (the number of times it has started) as it was
+/// last written to `pubsub.sqlite`. At startup, the broker uses the value to check that
+/// `pubsub.sqlite` matches `meta.sqlite`.
 const META_3: &str = "
 CREATE TABLE records_file(one INTEGER PRIMARY KEY CHECK(one = 1), boot INTEGER);
 ";
@@ -261,10 +268,13 @@ pub(super) fn has_checksums(records: &Connection) -> rusqlite::Result<bool> {
     )
 }
 
-/// Like [`open_reader`], for a file that no broker in this process has opened.
+/// Opens `pubsub.sqlite` for reading only, in order to inspect a data directory. Unlike
+/// [`open_reader`], this function does not assume that a broker in this process has already opened
+/// the file, so it checks the file's identity and schema version.
 ///
 /// # Errors
-/// Also fails if the file is missing or has not been migrated to segments yet.
+/// Fails if the file is missing or unreadable, does not belong to Pubsub, is from a newer release,
+/// or has not been migrated to segments yet.
 pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
     let refused = |source| OpenError::Io {
         action: "read",
@@ -407,8 +417,9 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     // commits the change and reports a failed sync.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
-        // A file system without shared memory can't support a write-ahead log, and without one,
-        // readers would block the writer.
+        // Fail if SQLite could not enable the write-ahead log, which happens on a file system that
+        // does not support shared memory. Without a write-ahead log, readers would block the
+        // writer.
         return Err(rusqlite::Error::InvalidParameterName(format!(
             "journal mode is {mode}, not wal"
         )));

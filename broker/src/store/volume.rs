@@ -276,12 +276,14 @@ pub(crate) fn lay_ballast(paths: &Paths) {
     }
 }
 
-/// Returns whether the ballast file exists with its full size.
+/// Returns whether the ballast file exists with its full size. That file reserves disk space, which
+/// the broker can release when the disk is full.
 pub(crate) fn has_ballast(paths: &Paths) -> bool {
     std::fs::metadata(&paths.ballast).is_ok_and(|found| found.len() == BALLAST_BYTES)
 }
 
-/// Deletes the ballast file. Returns whether it existed.
+/// Deletes the ballast file, to release the disk space that it reserved. Returns whether the file
+/// existed.
 pub(crate) fn drop_ballast(paths: &Paths) -> bool {
     std::fs::remove_file(&paths.ballast).is_ok()
 }
@@ -295,10 +297,12 @@ pub(crate) struct Space {
     asked: AtomicU64,
     free: AtomicU64,
     total: AtomicU64,
-    /// Bytes of free pages that the head has left in `pubsub.sqlite`. SQLite reuses them before it
-    /// grows the file.
+    /// The size in bytes of the free pages in `pubsub.sqlite` that remain after batches have moved
+    /// from the head to segments. SQLite reuses these pages before it grows the file.
     reusable: AtomicU64,
-    /// Whether the head is full and cannot be flushed.
+    /// Whether the head (the staging area for recently written batches) is full and cannot be
+    /// flushed to segments, for any reason. Unlike `is_blocked`, this also covers causes other than
+    /// a lack of disk space.
     pub(super) is_backlogged: AtomicBool,
     /// Whether the head is full and cannot be flushed for lack of disk space.
     is_blocked: AtomicBool,

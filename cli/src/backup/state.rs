@@ -13,7 +13,8 @@ use pubsub_core::backup::Progress;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Writes the files and adds them to the manifest.
+/// Saves consumer progress and delayed records to files in the backup, and lists those files in the
+/// manifest. Does the same for grants and tenants if the backup includes grants.
 pub(super) async fn save(
     client: &Client,
     to: Destination<'_>,
@@ -51,7 +52,8 @@ pub(super) async fn save(
     to.save_progress(manifest)
 }
 
-/// Returns the progress of all readers, by topic.
+/// Returns how far each group, and each consumer without a group, has processed each partition. The
+/// result is keyed by topic name.
 async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Failure> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     let mut next = Some(0);

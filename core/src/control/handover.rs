@@ -34,10 +34,12 @@ struct Requested {
     idle: bool,
 }
 
-/// Whether an operation may be proposed.
+/// Whether the controller may propose a metadata operation now. An operation that replaces a
+/// partition's leader normally waits until that leader has paused publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// The operation interrupts no publish, or the interruption cannot be avoided.
+    /// The metadata operation may be proposed now. Either it interrupts no publish in flight, or
+    /// the interruption cannot be avoided because the partition's leader is down.
     Ready,
     /// The operation must wait, for example because the current leader has not yet confirmed that
     /// it has paused publishes.
@@ -93,7 +95,8 @@ impl Handovers {
         }
     }
 
-    /// Keeps a partition's leader in place for a while, unless that leader fails.
+    /// Postpones planned changes of the partition's leader until the time `until`. A leader that
+    /// fails is still replaced.
     pub(super) fn postpone(&mut self, partition: TopicPartition, until: Mono) {
         self.postponed.insert(partition, until);
     }
@@ -118,8 +121,9 @@ impl Handovers {
         ops
     }
 
-    /// Returns the pause requests that have not been sent yet, grouped by the leader that must
-    /// receive them. Also discards the requests whose pauses have expired.
+    /// Returns the unsent requests to pause publishes before a leader change, grouped by the
+    /// partition leader that must receive them. Also discards the requests whose pauses have
+    /// expired.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
         // Keep an expired pause request if a pending change still needs it, instead of discarding
         // it and sending a new request. Otherwise a change that involves several partitions might

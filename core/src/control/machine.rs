@@ -1,5 +1,5 @@
-//! The state machine that combines election, the metadata register, sessions and gossip, and
-//! dispatches inputs to them.
+//! The control plane state machine of one broker. It dispatches inputs to its parts: the controller
+//! election, the replication of cluster metadata among the voters, broker sessions, and gossip.
 
 use super::gossip::{Gossip, GossipEntry};
 use super::image::Image;
@@ -22,7 +22,8 @@ use std::sync::Arc;
 /// the controller is the only voter. It then commits without waiting for other brokers, and each
 /// commit may trigger another.
 const COMMITS_PER_STEP_MAX: usize = 16;
-/// The number of peers that one announcement or gossip round is sent to.
+/// The number of peers to which a broker announces itself at a time, while it is not registered and
+/// receives no heartbeats from a controller.
 const ANNOUNCE_PEERS: usize = 5;
 const GOSSIP_PEERS: usize = 2;
 
@@ -51,20 +52,24 @@ pub struct Control {
     /// time when it occurred. Timeouts are extended by this delay.
     pub(super) slowest: (Mono, Mono),
     pub(super) balance_mode: BalanceMode,
-    /// The feature level that this broker needs.
+    /// The lowest cluster feature level that provides the features that this broker needs. The
+    /// broker reports it to the controller, which raises the cluster's level once all brokers
+    /// support that level.
     pub(super) needs_level: u16,
     pub(super) stop: Option<Stop>,
     /// The highest controller epoch that this broker has seen in any message. Unlike `hard.epoch`,
     /// it does not restrict which candidates or controllers the broker accepts.
     pub(super) seen_epoch: ControllerEpoch,
-    /// The sequence number of the last HEARTBEAT that was acknowledged.
+    /// The sequence number of the last heartbeat that this broker received from the controller. The
+    /// broker echoes this number in its heartbeat acknowledgements.
     pub(super) last_sequence: u64,
     /// This process's broker epoch, once an applied image has shown the process as registered.
     pub(super) registered_as: Option<BrokerEpoch>,
     /// The time of the last step in which this process did not yet know that it was registered.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
-    /// The brokers that are known from the shell, from messages and from gossip.
+    /// The other brokers that this broker has learned of from its configuration, from the discovery
+    /// service, or by receiving a message from them.
     pub(super) known: BTreeSet<BrokerId>,
     started: bool,
     halted: bool,
@@ -219,7 +224,8 @@ impl Control {
         due
     }
 
-    /// Returns the status to report.
+    /// Returns this broker's control plane status, such as the current controller and its epoch.
+    /// The admin API and the readiness check report this status.
     pub fn status(&self, now: Mono) -> Status {
         let leading = matches!(&self.election.role, Role::Leading(leading) if leading.ready);
         let heard = self
@@ -285,7 +291,9 @@ impl Control {
             .collect()
     }
 
-    /// Returns the durable state, which is at least as new as the last [`Action::Persist`].
+    /// Returns the state that must survive a restart, such as this broker's vote and accepted
+    /// image. The value is the in-memory copy, so it may be newer than the state in the last
+    /// [`Action::Persist`].
     pub fn hard(&self) -> &Hard {
         &self.hard
     }
@@ -299,7 +307,8 @@ impl Control {
             || self.config.rules.without(Weakening::AnyFeatureLevel)
     }
 
-    /// Returns the level of the accepted image, if this program can't read it.
+    /// If this program does not support the feature level of the last image that this broker
+    /// accepted, returns that level.
     fn unreadable(&self) -> Option<u16> {
         let image = self.hard.accepted.as_ref()?;
         (!self.reads(image)).then_some(image.feature_level)
@@ -547,7 +556,8 @@ fn is_election(message: &Message) -> bool {
     )
 }
 
-/// Sorts and deduplicates a list of founders, so that brokers can compare their lists.
+/// Sorts and deduplicates a list of founders (the initial voters of a new cluster), so that brokers
+/// can compare their lists.
 pub(super) fn founders(mut list: Vec<BrokerId>) -> Vec<BrokerId> {
     list.sort_unstable();
     list.dedup();

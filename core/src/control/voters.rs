@@ -50,12 +50,13 @@ pub(crate) fn restore(
     Some(Op::SetVoters { voters })
 }
 
-/// Returns the operation that raises the feature level to the highest level that is `needed` and
-/// that every broker supports.
+/// Returns the operation that raises the cluster's feature level to `needed`, or to the highest
+/// level that every broker supports if that is lower.
 ///
-/// Every broker must be in `ready`, the set of brokers that have been running for a while. A broker
-/// that started recently may be part of an upgrade that is still in progress. A broker that was
-/// never upgraded only has to be in `here`, the set of brokers that are running now.
+/// Returns `None` unless every broker is in `ready`, the set of brokers that have been running for
+/// a while. The reason is that a recently started broker may be part of an upgrade that is still in
+/// progress and could be rolled back. A broker that was never upgraded has no upgrade to roll back,
+/// so it only has to be in `here`, the set of brokers that are running now.
 ///
 /// A broker that is down, is not a voter and holds no replica is ignored. If it later restarts
 /// without support for the new level, it is rejected.

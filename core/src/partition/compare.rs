@@ -1,9 +1,11 @@
 //! Log comparison: before a restarted replica becomes leader, it compares its log with the logs of
-//! the other in-sync replicas (R7).
+//! the other in-sync replicas. This ensures that it leads only if it has all committed records
+//! (R7).
 //!
 //! The comparison is needed because SQLite silently drops the end of a corrupt write-ahead log. So
-//! a successful start does not prove that a log is complete. Among any `min_isr` members of the
-//! ISR, at least one has an intact log. Source: Alagappan et al., Protocol-Aware Recovery (2018).
+//! a successful start does not prove that a log is complete. The protocol assumes that fewer than
+//! `min_isr` in-sync replicas lose data. Among any `min_isr` members of the ISR, at least one
+//! therefore has an intact log. Source: Alagappan et al., Protocol-Aware Recovery (2018).
 
 use super::replica::{Completeness, Duty};
 use super::summary::LogSummary;
@@ -48,7 +50,8 @@ struct Comparison {
 }
 
 enum Verdict {
-    /// These members have not responded.
+    /// The comparison must keep waiting, because these ISR members have not sent their log
+    /// summaries yet.
     Wait(Vec<BrokerId>),
     Lead,
     Decline {
@@ -79,8 +82,9 @@ impl Comparison {
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
             // Iterate in the order of broker ids, so that every broker selects the same best log
-            // even if there is a tie. If this broker declines in favor of another broker, that
-            // broker's own comparison then selects its own log.
+            // even if there is a tie. This matters if this broker declines leadership in favor of
+            // the broker with the best log. That broker then runs its own comparison, and must
+            // select its own log instead of declining too.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -270,7 +274,8 @@ impl Replicas {
         requests
     }
 
-    /// Returns the verdict of a comparison, or `None` if its leader epoch has ended.
+    /// Returns the verdict of a log comparison: lead, decline leadership, or keep waiting. Returns
+    /// `None` if the leader epoch for which the comparison was started has ended.
     fn evaluate_comparison(
         &self,
         partition: TopicPartition,
@@ -338,7 +343,8 @@ impl Replicas {
         }
     }
 
-    /// Records that a log matches that of its current leader below `end`.
+    /// Records that this broker's replica of `partition` has the same records as the current leader
+    /// at all offsets below `end`.
     pub(super) fn note_verified(&mut self, partition: TopicPartition, end: Offset) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

@@ -16,7 +16,8 @@ use tracing::debug;
 /// are dropped, because the lag values in them are outdated.
 const UNANSWERED_MAX: u32 = 3;
 
-/// The groups of each topic that has any.
+/// The statistics of each topic's consumer groups, keyed by topic name. Topics without groups are
+/// omitted.
 type Groups = BTreeMap<String, GroupsStatus>;
 
 /// The result of one survey, which is a periodic request for the consumer groups and owners of all
@@ -63,8 +64,8 @@ fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
     found.or_else(|| (*unanswered >= UNANSWERED_MAX).then(Groups::new))
 }
 
-/// Returns the topics that no object owns. An owner in a namespace that is not watched is assumed
-/// to exist.
+/// Returns the topics that no `Topic` object or other tool owns. If a topic's stored owner is an
+/// object in a namespace that the operator does not watch, that object is assumed to exist.
 pub(super) fn unmanaged<'a>(
     owners: &'a BTreeMap<String, Option<Value>>,
     watched: &Watched,

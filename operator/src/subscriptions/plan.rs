@@ -17,11 +17,13 @@ use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use std::collections::BTreeMap;
 
-/// An object's spec in the brokers' terms.
+/// The state that a `Subscription` object's spec requests, converted to the names and settings that
+/// the brokers' API uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) group: Group,
-    /// All settings. A setting that the spec omits is reset to its default, except for `paused`.
+    /// All work queue settings of the group for the topic. A setting that the spec omits is reset
+    /// to its default. The exception is `paused`, which stays unchanged if the spec omits it.
     pub(super) settings: WorkSettings,
     /// How many partitions the topic has.
     pub(super) partitions: usize,
@@ -73,7 +75,8 @@ impl Firsts {
         Self(firsts)
     }
 
-    /// Returns the name of the object that has priority over this one, if any.
+    /// Returns the name of another `Subscription` that declares the same group and topic as
+    /// `object` and has priority over it. Returns `None` if there is no such object.
     fn before(&self, object: &Subscription, group: &Group) -> Option<&str> {
         let (_, first) = self.0.get(&place(object, group))?;
         (*first != Key::of(object).name).then_some(first)
@@ -147,7 +150,8 @@ pub(super) fn plan(
     })
 }
 
-/// Reads a duration that may be zero.
+/// Parses a duration such as `30s` into milliseconds. A zero duration is accepted. `field` is the
+/// name of the spec field, for the error message.
 fn delay_ms(field: &str, text: &str) -> Result<u64, Outcome> {
     let is_zero = text.starts_with('0') && text.chars().all(|c| "0hms".contains(c));
     amount::milliseconds(text)
@@ -261,7 +265,8 @@ impl Wanted {
     }
 }
 
-/// Converts a failed broker request to an outcome.
+/// Converts the error of a failed broker request to the outcome that is reported in the
+/// `Subscription` object's status.
 pub(super) fn failed(error: &CallError) -> Outcome {
     // The message omits details such as the number of attempts, because every change of the message
     // would cause a status write.

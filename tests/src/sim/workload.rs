@@ -1,4 +1,5 @@
-//! The random client workload, one action at a time.
+//! The simulator's client workload. At random intervals, one simulated client performs one random
+//! action, such as a publish or a read.
 
 use super::checks::{Checked, logs};
 use super::clients::Consumer;

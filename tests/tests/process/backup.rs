@@ -84,7 +84,7 @@ async fn call(cluster: &Cluster, operation: &str, body: Value) -> Value {
     answer.json()
 }
 
-/// Returns a partition as HTTP readers see it.
+/// Returns all records of a partition, as the HTTP API returns them.
 async fn records(cluster: &Cluster, topic: &str, partition: u32) -> Vec<Value> {
     let mut all = Vec::new();
     let mut from = 0;
@@ -147,7 +147,9 @@ struct Source {
     trimmed_at: u64,
 }
 
-/// Backs up a cluster while records are published to it, and returns its contents.
+/// Starts a cluster, and backs it up into `dir` while records are being published to one topic.
+/// Returns that topic's records, and the log start of another topic whose oldest records were
+/// deleted by retention.
 async fn save(dir: &Path) -> Source {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let busy = Topic::create(&cluster, 1, "busy", "rf=3&max_record_bytes=100000").await;

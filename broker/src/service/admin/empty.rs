@@ -1,4 +1,5 @@
-//! Confirming that a topic is empty, before a conditional deletion.
+//! Checks that a topic is empty, for a request that deletes the topic only if it is empty
+//! (`if_empty`).
 
 use crate::cluster::delayed::{Led, delay_topic_name};
 use crate::service::Service;

@@ -166,7 +166,8 @@ impl Service {
         Ok(page)
     }
 
-    /// Adds records to a page that has only watermarks.
+    /// Reads records from the local replica into `page`, the fetch result for one partition. On
+    /// entry, the page holds the partition's offsets, such as the high watermark, but no records.
     async fn read_page(
         &self,
         fetch: &Fetch,

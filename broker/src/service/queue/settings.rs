@@ -30,10 +30,11 @@ pub(crate) async fn configure(
         cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
         if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
-            // Choosing a dead-letter topic normally requires a grant for that topic. The exception
-            // is a caller that explicitly names the default dead-letter topic, as a restore from
-            // backup does. If such a caller has no grant, its principal is not stored, so the
-            // setting gives it no additional access.
+            // Choosing a dead-letter topic normally requires a grant for that topic. The caller's
+            // principal is then stored with the setting, to authorize later writes of dead letters.
+            // A caller without the grant may still name the default dead-letter topic explicitly,
+            // as a restore from backup does. In that case no principal is stored, so the setting
+            // gives the caller no additional access.
             let is_default =
                 name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
             match may_redirect(cx, &request.topic, &group, name.as_str()) {

@@ -29,7 +29,7 @@ pub type Sizes = BTreeMap<TopicPartition, u64>;
 pub struct Plan {
     /// The number of plans that the rebalance had adopted before this one.
     pub round: u32,
-    /// The brokers that the plan is for.
+    /// The brokers across which the plan distributes partitions, each with its zone.
     pub members: Members,
     /// The moves, at most one per partition.
     pub moves: Vec<Move>,
@@ -59,9 +59,10 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         trades::for_bytes(&mut after);
         after = settled(after);
     } else if after.skew().overall >= before.skew().overall {
-        // This is not the first plan of the rebalance, and it does not improve the zone spread or
-        // the per-broker counts (`overall`). Discard it, because the less important goals do not
-        // justify moving a partition a second time.
+        // This is not the first plan of the rebalance, so partitions may already have moved once.
+        // Only an improvement of `overall`, which measures the spread across zones and the replicas
+        // and leaderships per broker, justifies moving them again. This plan does not improve
+        // `overall`, so discard it.
         after = before;
     }
     let moves = image
@@ -137,9 +138,10 @@ fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
     Layout::new(zones, parts)
 }
 
-/// Runs optimization passes on a layout until a pass no longer improves its balance. The balance is
-/// compared instead of checking whether a pass changed anything, because the goals can conflict. A
-/// pass may therefore undo a move and then repeat it.
+/// Runs optimization passes on a layout until a pass no longer improves its balance.
+///
+/// The balancing goals can conflict, so one pass may undo a move that the next pass repeats.
+/// Waiting for a pass that changes nothing would therefore not work.
 fn settled(mut layout: Layout) -> Layout {
     for _ in 0..PASSES_MAX {
         let mut next = layout.clone();

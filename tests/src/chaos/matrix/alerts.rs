@@ -1,5 +1,5 @@
-//! The chart's alerts, evaluated by `promtool` over the metrics of all brokers that respond, the
-//! faulty one included.
+//! Checks the Helm chart's alert rules during an injected fault. `promtool` evaluates the rules
+//! against the metrics of every broker that responds, including the faulty broker.
 
 use super::faults::Injection;
 use crate::chaos::world::World;
@@ -49,7 +49,8 @@ impl Alerts {
         Ok(Self { promtool })
     }
 
-    /// Checks that an alert names the fault, and that none blames a healthy broker.
+    /// Checks that a firing alert reports the injected fault, and that no firing alert reports a
+    /// healthy broker as faulty.
     pub(super) async fn check(
         &self,
         world: &World,
@@ -84,7 +85,8 @@ impl Alerts {
     }
 }
 
-/// Returns the relevant series of every broker that responds, as input for `promtool`.
+/// Scrapes every broker that responds, and returns the time series of the metrics in `METRICS` as
+/// input for `promtool`.
 pub(super) async fn scrape(world: &World) -> Vec<Value> {
     let mut all = Vec::new();
     for id in world.cluster.ids() {

@@ -112,8 +112,8 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     publish(&topic, via, compressed(&binary)).await;
     produce(&cluster, &topic, &[Record::of(text.as_str())]).await;
     produce(&cluster, &topic, &[Record::of(unprintable.as_slice())]).await;
-    // Publish three records as a single Kafka batch. The broker converts this batch into three
-    // separate batches for HTTP readers.
+    // Publish three records as a single Kafka batch. The middle record is too large for an ordinary
+    // batch, so the broker splits this batch into three batches for HTTP readers.
     let several = [b"a".as_slice(), &binary[..5 << 20], b"b"];
     produce(&cluster, &topic, &several.map(Record::of)).await;
 

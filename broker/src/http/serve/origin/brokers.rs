@@ -55,8 +55,8 @@ fn serves(api_base: &str, origin: &str) -> bool {
     origin.split_once("://").is_some_and(|(of, _)| of == scheme) && fits(origin, host)
 }
 
-/// Handles a request from another broker's page, and adds the CORS headers that let the page read
-/// the response.
+/// Handles a cross-origin request from a web page that another broker of this cluster served. Adds
+/// the CORS headers that let the page read the response.
 pub(crate) async fn answer(origin: HeaderValue, request: Request, next: Next) -> Response {
     // A CORS preflight request.
     let asks = *request.method() == Method::OPTIONS
