@@ -202,7 +202,8 @@ fn delay(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Parses a duration with a unit, or a number of seconds.
+/// Parses a duration with a unit, such as `5m`, or a plain number of seconds. Returns the duration
+/// in seconds, rounded up.
 fn seconds(text: &str) -> Result<u64, String> {
     text.parse().or_else(|_| {
         time_or_zero(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0))
@@ -218,7 +219,8 @@ fn retry_deadline(retry_for: Option<u64>, typed: bool) -> Duration {
     retry_for.map_or(usual, Duration::from_secs)
 }
 
-/// Publishes all input, or line by line if the input is a terminal.
+/// Runs `pubsub publish`. If the input is a terminal, publishes each line as it is typed. Otherwise
+/// publishes the whole input in batches.
 pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     if args.values == ["-"] {
         args.values.clear();
@@ -462,7 +464,8 @@ async fn feed(
     Ok(())
 }
 
-/// Counts the outcomes of the records in order, up to the first failure.
+/// Waits for the result of each sent record in order, and counts the acknowledged records in
+/// `report`. Stops at the first record that failed, and returns its error.
 async fn count(outcomes: &mut mpsc::Receiver<Sent>, report: &Report) -> Result<(), Failed> {
     while let Some(Sent {
         line,

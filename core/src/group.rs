@@ -43,7 +43,7 @@ pub struct Held {
 pub struct JoinTopic {
     /// The group or standalone consumer that reads.
     pub reader: Reader,
-    /// The member; required for groups.
+    /// The name of the joining consumer. Required if `reader` is a group.
     pub consumer: Option<ConsumerId>,
     /// The topic to read.
     pub topic: TopicId,
@@ -87,11 +87,12 @@ pub struct CommitOffset {
     /// assigned to the member after that epoch.
     #[serde(default)]
     pub member_epoch: Option<u64>,
-    /// Whether this is a retry. A retry must not undo a later commit that the same reader has
-    /// made in the meantime.
+    /// Whether this commit is a retry. A retry must not undo a later commit that the same group or
+    /// standalone consumer has made in the meantime.
     #[serde(default)]
     pub again: bool,
-    /// The consumer's instance id, as in [`JoinTopic`].
+    /// A random id that distinguishes consumers that use the same name. It is the id that the
+    /// consumer sent in [`JoinTopic`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
     /// Extra data that Kafka clients store with the offset. Requires
@@ -109,8 +110,9 @@ pub struct CommitOffset {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub enum GroupRequest {
-    /// Creates or renews a group membership, and returns the partitions that the member may read.
-    /// For a reader that is not a group, it only returns the committed offsets.
+    /// Creates or renews a group membership, and returns the partitions that the member may read. A
+    /// consumer without a group has no membership, so it gets all partitions and their committed
+    /// offsets.
     Join(JoinTopic),
     /// Ends a membership.
     Leave {
@@ -161,24 +163,25 @@ pub enum GroupRequest {
         ledger: redrive::LedgerId,
         operation: redrive::Operation,
     },
-    /// Informs every coordinator that records were deleted. Requires
-    /// `Feature::Purge`.
+    /// Informs every coordinator that a topic's oldest records were deleted on request (purged).
+    /// Unfinished jobs below the new log starts then count as expired. Requires `Feature::Purge`.
     Purged {
         topic: TopicId,
         /// The partitions, with their new log starts.
         log_starts: Vec<(u32, crate::ids::Offset)>,
     },
-    /// Lists or retries open jobs. Requires `Feature::JobControl`.
+    /// Lists or retries a work queue's open jobs, which are the jobs that have been delivered but
+    /// are not finished. Requires `Feature::JobControl`.
     Jobs {
         group: GroupId,
         topic: TopicId,
         operation: JobOperation,
     },
-    /// Advances a reader to the progress that a backup recorded. Requires
-    /// `Feature::Backups`.
+    /// Advances a group or standalone consumer to the progress that a backup recorded for it.
+    /// Requires `Feature::Backups`.
     Import {
         topic: TopicId,
-        /// The reader and its saved progress.
+        /// The group or standalone consumer, and its progress as saved in the backup.
         progress: crate::backup::Progress,
     },
     /// A request from a Kafka client. Requires `Feature::KafkaGroups`.
@@ -280,8 +283,8 @@ pub enum GroupReply {
     Listed(Listed),
     /// The response to `Kafka`.
     Kafka { outcome: Outcome },
-    /// The response to `Redrive`. It is also the response to an `Import` that lists too many ranges
-    /// of redriven dead letters.
+    /// The response to `Redrive`. It is also the response to an `Import` that is rejected because
+    /// the backup has more offset ranges of redriven dead letters than the coordinator can track.
     Redrive { outcome: redrive::Outcome },
     /// The response to `Transaction`.
     Transaction { outcome: transactions::Outcome },
@@ -299,7 +302,8 @@ pub enum GroupReply {
         /// How many of the selected jobs were waiting for a retry.
         count: u64,
     },
-    /// The response to `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
+    /// The response to `Leave`, `Delete`, `Reset`, `Configure`, `Purged`, `EndOffsets` and a
+    /// successful `Import`.
     Done,
 }
 
@@ -325,7 +329,7 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Returns whether the reader has partitions in which it has never committed.
+    /// Returns whether any of the returned partitions has no committed offset.
     pub fn lacks_offsets(&self) -> bool {
         self.positioned.len() < self.partitions.len()
     }
@@ -359,7 +363,8 @@ pub struct Listed {
     pub active: Vec<(GroupId, Summary)>,
 }
 
-/// One page of a work queue's open jobs.
+/// One page of a work queue's open jobs, which are the jobs that have been delivered but are not
+/// finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobPage {
     pub jobs: Vec<JobReport>,
@@ -383,10 +388,11 @@ pub struct GroupDescription {
     /// The extra data that Kafka clients stored with their offsets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub annotations: Vec<(TopicId, u32, Annotation)>,
-    /// `None` if the group has no members.
+    /// The group's protocol type, assignor and rebalance state. `None` if the group has no members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
-    /// Partitions in which an incomplete transaction has committed an offset.
+    /// The partitions for which the group has a pending offset: an offset that was committed in a
+    /// transaction that has not completed yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<(TopicId, u32)>,
 }
@@ -412,7 +418,8 @@ pub enum GroupError {
     /// Every partition has a consumer already.
     #[error("every partition of the topic already has a consumer in this group")]
     Busy,
-    /// Another member would make the group's record exceed its size limit.
+    /// The group's membership data would exceed its size limit, for example if another member
+    /// joined.
     #[error("the group has reached its member limit")]
     Full,
     /// The member does not own the partition (any more).
@@ -429,12 +436,13 @@ pub enum GroupError {
     /// No such group.
     #[error("the group does not exist")]
     NotFound,
-    /// The group still has members.
+    /// The group is still in use: it has members, jobs in flight, or offsets of an open
+    /// transaction.
     #[error(
         "the group still has members, workers with records in flight, or producers with an open transaction"
     )]
     NotEmpty,
-    /// A group needs a consumer id.
+    /// The request names a group but lacks the consumer id, which identifies the member.
     #[error("a consumer id is required with a group id")]
     ConsumerRequired,
     /// The group reads the topic as a consumer group, so it cannot use the topic as a work queue.
@@ -461,7 +469,8 @@ pub enum GroupError {
         "the group is paused as a work queue, so it does not accept consumers: resume it, or use another group"
     )]
     Paused,
-    /// Kafka clients assign the group's work themselves.
+    /// The group's members are Kafka clients that assign the partitions themselves, so other
+    /// consumers cannot join the group.
     #[error(
         "the group's members are Kafka clients that assign partitions themselves, so other consumers \
          cannot join it: use another group"
@@ -489,7 +498,8 @@ pub enum GroupError {
     /// Another broker is the coordinator, or there is no coordinator yet. The caller should retry.
     #[error("the group's coordinator is not available yet")]
     Unavailable,
-    /// The commit may or may not have been stored.
+    /// The request may or may not have been applied, for example because the coordinator changed
+    /// before the request's log records were committed.
     #[error(
         "the coordinator changed before the commit was replicated; it may or may not be stored"
     )]

@@ -84,7 +84,8 @@ impl Listener {
             .0
     }
 
-    /// Waits for a push that lists exactly these brokers, ignoring any earlier pushes.
+    /// Waits until the discovery service pushes a list of exactly the brokers `ids` to this mock
+    /// broker, and returns that list. Earlier pushes are ignored.
     async fn told_of(&mut self, ids: &[u32]) -> DiscoveryMap {
         loop {
             let map = self.next_push().await;

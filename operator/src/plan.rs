@@ -52,7 +52,8 @@ impl Observed {
     }
 }
 
-/// An object's claim to a topic, and any competing objects.
+/// The facts that decide whether a `Topic` object may own the topic that it declares, including any
+/// other objects that declare the same topic.
 #[derive(Clone, Debug)]
 pub struct Claim {
     /// The object that is being reconciled.
@@ -66,7 +67,8 @@ pub struct Claim {
     /// deleted. This is known only for objects in watched namespaces.
     pub owner_is_gone: bool,
     /// The topic's [companion](namespaces::companion), if it exists. A topic and its dead-letter
-    /// topic are each other's companion. This field is not needed once the object owns the topic.
+    /// topic are each other's companion. The companion is used only to check whether the object may
+    /// create or adopt the topic, so this field is not needed once the object owns the topic.
     pub companion: Option<TopicDescription>,
     /// Whether the object's namespace may adopt topics that belong to no namespace.
     pub may_adopt_unmanaged: bool,
@@ -80,7 +82,8 @@ pub struct Claim {
 pub enum Objection {
     /// Another object owns the topic or has priority over this one.
     NameConflict,
-    /// The topic exists without an owner, and the policy forbids adopting it.
+    /// The topic exists without an owner, and this object may not adopt it. Either the object's
+    /// `adoptionPolicy` forbids that, or its namespace lacks the permission.
     ExistsUnmanaged,
     /// This cluster does not support the spec.
     NotSupported,
@@ -92,9 +95,10 @@ pub enum Objection {
 /// `Programmed` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Fewer brokers are active than replicas are wanted.
+    /// The spec asks for more replicas than there are available brokers.
     InsufficientBrokers,
-    /// The change would require discarding records.
+    /// The spec declares fewer partitions than the topic has. Partitions cannot be removed, because
+    /// that would discard their records.
     RejectedByBroker,
     /// The change would exceed a quota of the tenant.
     QuotaExceeded,
@@ -116,7 +120,8 @@ pub enum Why {
 /// A change to an existing topic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The request to the brokers, including the owner.
+    /// The request that changes the topic on the brokers. It also contains the owner to store with
+    /// the topic.
     pub request: TopicPatch,
     /// Whether the brokers should replace the stored owner.
     pub take_ownership: bool,
@@ -205,7 +210,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans for a topic that does not exist.
+    /// Plans what to do when the object's topic does not exist yet.
     fn create(&self) -> Plan {
         let name = self.name;
         let me = &self.claim.me;
@@ -237,7 +242,8 @@ impl Planner<'_> {
             return self.adopt(topic, false);
         };
         let Some(owner) = Owner::read(stored) else {
-            // A topic that is only assigned to a namespace belongs to no object.
+            // The stored owner may be a namespace instead of a `Topic` object. No object owns such
+            // a topic, so it can be adopted.
             if Assignment::read(stored).is_some() {
                 return self.adopt(topic, true);
             }
@@ -263,13 +269,14 @@ impl Planner<'_> {
             return self.change(topic, Why::TakenOver, true);
         }
 
-        // The topic's owner is an older object, so this object is refused. Another operator must be
-        // managing that owner. Otherwise the owner would be `claim.rival`, and `plan` would already
-        // have refused this object.
+        // The topic's owner is an older object, so this object is refused. If this operator managed
+        // that owner, the owner would be `claim.rival`, and `plan` would already have refused this
+        // object. Another operator must therefore be managing the owner.
         refuse(Objection::NameConflict, conflict(name, &owner, false))
     }
 
-    /// Plans for a topic that this object owns. `stored` has the generation that was last applied.
+    /// Plans the changes to a topic that this object owns. `stored` is the owner as stored on the
+    /// brokers, including the generation of the spec that was last applied.
     fn update(&self, topic: &TopicDescription, stored: &Owner) -> Plan {
         let why = if stored.generation == self.claim.me.generation {
             Why::Drifted
@@ -288,7 +295,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans for a topic that no object owns, as the adoption policy allows.
+    /// Plans what to do with an existing topic that no object owns. The object adopts the topic if
+    /// its `adoptionPolicy` allows that, and is refused otherwise.
     fn adopt(&self, topic: &TopicDescription, take_ownership: bool) -> Plan {
         let name = self.name;
         let differences = self.desired.differences(topic);
@@ -349,9 +357,10 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the message for an object whose topic belongs to the `other` object. `ours` is whether
-/// this operator also manages `other`. If it does, the topic's records are kept for the refused
-/// object when `other` is deleted. If it does not, they may be deleted with `other`.
+/// Returns the message for an object that is refused because its topic belongs to the object
+/// `other`. `ours` is whether this operator also manages `other`. If `ours` is true, the topic's
+/// records are kept for the refused object when `other` is deleted. Otherwise the records may be
+/// deleted together with `other`.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
         "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
@@ -370,9 +379,11 @@ fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }
 
-/// Converts the spec, or returns why this cluster does not support it.
+/// Converts the spec to the topic settings that the brokers should have. Returns an error message
+/// if this cluster does not support the spec.
 fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
-    // Ignore brokers that were removed, which stay in the list with their last known state.
+    // Consider only brokers that are active or hold replicas. This excludes removed brokers, which
+    // stay in `observed.brokers` with their last known state.
     let stores_records =
         |broker: &&BrokerDescription| broker.holds > 0 || broker.state == BrokerStanding::Active;
     let brokers: Vec<_> = observed.brokers.iter().filter(stores_records).collect();

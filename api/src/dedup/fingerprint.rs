@@ -17,8 +17,9 @@ pub const TRACESTATE: &str = "tracestate";
 pub struct Fingerprint(Sha256);
 
 impl Fingerprint {
-    /// Starts the fingerprint of a request. The key is hashed too, so that fingerprints do not
-    /// reveal that two keys were used for equal requests.
+    /// Starts the fingerprint of a request. The idempotency key is hashed too, so that equal
+    /// requests with different keys get different fingerprints. Otherwise the fingerprints would
+    /// reveal that the requests were equal.
     pub fn new(key: KeyHash) -> Self {
         Self(
             Sha256::new()

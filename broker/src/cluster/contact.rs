@@ -33,8 +33,8 @@ impl Broker {
     }
 }
 
-/// Periodically checks whether this broker is cut off from its cluster, and publishes the result as
-/// a [`Detached`] state. Runs until cancelled.
+/// Periodically checks whether this broker is cut off from its cluster, and makes the result
+/// available to the rest of the broker as a [`Detached`] state. Runs until cancelled.
 ///
 /// # Errors
 /// Never fails.

@@ -45,7 +45,8 @@ struct Admin {
 }
 
 impl Conversation {
-    /// Starts an admin request.
+    /// Decodes a Kafka request of the type `api` that administers partitions or the cluster, and
+    /// starts processing it.
     pub(super) fn admin_request(
         &self,
         api: Api,
@@ -84,8 +85,8 @@ type PartitionChange<T> =
     for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, Outcome>;
 
 impl Admin {
-    /// Changes each partition separately, because each has its own result. `action` is for the
-    /// audit log.
+    /// Applies `change` to each listed partition separately, because the Kafka response has one
+    /// result per partition. `action` is the operation's name in the audit log.
     async fn change_partitions<T: Send + 'static>(
         &self,
         topics: Vec<OfTopic<T>>,

@@ -66,8 +66,9 @@ impl StorageKey {
         KeyId(digest[..8].try_into().expect("a digest of 32 bytes"))
     }
 
-    /// Derives the session key for one run of the process. Also returns a check value that verifies
-    /// the key without revealing it.
+    /// Derives a session key from this storage key and `salt`. A session key encrypts the batches
+    /// of one run of the broker process. Also returns a check value that verifies the session key
+    /// without revealing it.
     fn session(&self, salt: &[u8]) -> ([u8; 32], [u8; 32]) {
         let mac = |key: &[u8], text: &[u8]| -> [u8; 32] {
             let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(key)
@@ -139,7 +140,9 @@ impl Sealer {
         Ok((sealer, unknown))
     }
 
-    /// Derives the key with which this process encrypts.
+    /// Derives a new session key from the storage key `key`, and uses it to encrypt new batches
+    /// from now on. Stores the session key's salt in the table `key`, so that later runs of the
+    /// broker can derive the session key again.
     pub(super) fn start(
         &mut self,
         connection: &Connection,

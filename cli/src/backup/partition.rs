@@ -21,7 +21,7 @@ const STALLED_MAX: u32 = 60;
 /// Pause after a read request that made no progress.
 const STALLED_PAUSE: Duration = Duration::from_millis(500);
 
-/// Where a partition is read from.
+/// A partition to back up, and the clients that read it from the brokers.
 pub(super) struct Source {
     topic: String,
     id: TopicId,
@@ -93,8 +93,9 @@ impl Source {
                 .is_some_and(|batch| saved.ends_with(batch)))
     }
 
-    /// Returns a writer for the partition. If chunks from an earlier backup run can be reused, also
-    /// returns the partition's log start and the offset range (extent) of the last reused chunk.
+    /// Returns a writer that saves the partition to the backup. A backup in object storage consists
+    /// of chunks, and chunks from an earlier backup run may be reusable. In that case, also returns
+    /// the partition's log start and the offset range (extent) of the last reused chunk.
     async fn writer<'a>(
         &self,
         to: Destination<'a>,
@@ -145,8 +146,8 @@ impl Source {
         }
     }
 
-    /// Saves the partition up to `end`, or else up to its current end. Returns `None` if its topic
-    /// was deleted.
+    /// Saves the partition up to the offset `end`, or up to its current end if `end` is `None`.
+    /// Returns `None` if the partition's topic was deleted.
     pub(super) async fn save(
         &self,
         to: Destination<'_>,
@@ -317,7 +318,8 @@ mod tests {
     use pubsub_core::ids::LeaderEpoch;
     use pubsub_core::record::{BatchBuilder, ValueKind};
 
-    /// Returns how many batches are taken from a page that has one record at each of these offsets.
+    /// Builds a page that has one single-record batch at each of `offsets`, and returns how many of
+    /// these batches `span` selects for saving.
     fn take(span: &mut Span, offsets: &[Offset], next: Offset, high_watermark: Offset) -> usize {
         let mut page = ExportPage::default();
         for offset in offsets {

@@ -132,8 +132,9 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
     built.map_err(|error| Failure::usage(format!("can't configure the S3 client: {error}")))
 }
 
-/// Adds the keys from the shared credentials file, which `object_store` does not read, unless
-/// environment variables provide credentials.
+/// Adds the access keys from the AWS shared credentials file to `settings`, because the
+/// `object_store` crate does not read that file. Does nothing if environment variables already
+/// provide credentials.
 fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
     if ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"]
         .iter()
@@ -161,7 +162,9 @@ fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the keys of one profile, named like the corresponding environment variables.
+/// Returns the credentials of the profile `name` in `text`, the contents of an AWS credentials
+/// file. Each value is paired with the name of its environment variable, such as
+/// `AWS_ACCESS_KEY_ID`.
 fn profile(text: &str, name: &str) -> Vec<(String, String)> {
     let heading = format!("[{name}]");
     let section = text

@@ -37,7 +37,7 @@ impl Replica {
         self.records.is_empty()
     }
 
-    /// Returns the offset to read from.
+    /// Returns the offset at which the next read from this replica starts.
     pub(super) fn next(&self) -> Offset {
         self.next
     }
@@ -53,7 +53,8 @@ impl Replica {
         }
     }
 
-    /// Adds a page, and returns whether it advanced the read position.
+    /// Queues a page of records that was read from this replica for comparison. Returns whether the
+    /// page advanced the read position.
     pub(super) fn extend(&mut self, page: Polled) -> bool {
         let before = self.next;
         self.high_watermark = self.high_watermark.max(page.high_watermark);
@@ -179,7 +180,9 @@ pub(super) struct Superseded {
 }
 
 impl Superseded {
-    /// Skips the record at `offset`, which only some replicas have.
+    /// Skips the record at `offset`, which only some replicas have. For each replica that lacks the
+    /// record, remembers that a newer record with the same key must follow, unless the record is a
+    /// tombstone. Fails if the record has no key, because compaction cannot explain its absence.
     fn pass_over(&mut self, replicas: &mut [Replica], offset: Offset) -> Result<(), Difference> {
         let has = |replica: &&Replica| replica.first() == Some(offset);
         let holder = replicas.iter().find(has).expect("one has the lowest");
@@ -221,8 +224,8 @@ impl Superseded {
     }
 }
 
-/// Compares records for as long as every replica has some, and returns how many offsets were
-/// identical.
+/// Compares the replicas' queued records offset by offset, until one replica has no queued records
+/// left. Returns the number of offsets at which the records were identical.
 ///
 /// Replicas may start at different offsets, because each deletes old records independently. Records
 /// below the highest log start are therefore skipped at the beginning.

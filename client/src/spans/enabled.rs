@@ -14,7 +14,7 @@ use pubsub_api::wire::work::TakenRecord;
 use std::borrow::Cow;
 use std::fmt::Display;
 
-/// The SDK's default limit of links per span.
+/// The OpenTelemetry SDK's default limit on the number of links per span.
 const LINKS_MAX: usize = 128;
 
 /// A tracing span that ends when this value is dropped, even if a spawned task still holds the

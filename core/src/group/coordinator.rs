@@ -63,7 +63,8 @@ use std::sync::Arc;
 use transactions::Transactions;
 use work::{QueueId, Work};
 
-/// Returns the partition of the internal topic whose leader coordinates `reader`.
+/// Returns the partition of the internal topic `__groups` that stores the state of `reader`, a
+/// group or standalone consumer. That partition's leader is the reader's coordinator.
 pub fn partition_of(reader: &Reader) -> u32 {
     let name = match reader {
         Reader::Group(group) => group.as_str(),
@@ -78,7 +79,7 @@ pub fn partition_of(reader: &Reader) -> u32 {
 pub enum Input {
     /// A request. It gets exactly one [`Action::Reply`] with the same ticket.
     Request {
-        /// Matches the reply to this request.
+        /// Identifies this request. The reply carries the same ticket.
         ticket: Ticket,
         request: GroupRequest,
     },
@@ -93,35 +94,36 @@ pub enum Input {
     },
     /// An [`Action::Peek`], which scans a partition's next records for a work queue, has completed.
     Peeked {
-        /// The scan request from the action.
+        /// The scan request that the completed `Action::Peek` contained.
         peek: Peek,
         /// The result of the scan, or `None` if it failed.
         found: Option<Found>,
     },
     /// An [`Action::WriteDeadLetter`] has completed.
     DeadLetterWritten {
-        /// The dead letter from the action.
+        /// The dead letter that the completed `Action::WriteDeadLetter` contained.
         dead_letter: DeadLetter,
         outcome: DeadLetterOutcome,
     },
     /// An [`Action::WriteMarkers`] has completed, and all markers are committed.
     MarkersWritten {
-        /// The transactional id from the action.
+        /// The transactional id that the completed `Action::WriteMarkers` contained.
         id: TransactionalId,
-        /// The marker from the action.
+        /// The commit or abort marker that the completed `Action::WriteMarkers` contained.
         marker: Marker,
     },
-    /// A timer tick. The shell must send it several times a second while [`Groups::is_timed`] is
-    /// true.
+    /// A timer tick. The broker code around this state machine (the shell) must send it several
+    /// times a second while [`Groups::is_timed`] is true.
     Tick,
-    /// The cluster metadata has changed. If the new image also deletes topics, the shell must send
+    /// The cluster metadata has changed. If the new image also deletes topics, the caller must send
     /// this input before the corresponding [`Input::Deleted`].
     Metadata(Arc<Image>),
     /// Topics were deleted, so no group reads them any more.
     Deleted { topics: BTreeSet<TopicId> },
 }
 
-/// What the shell must do, in order.
+/// An action that the broker code around this state machine (the shell) must perform. Actions must
+/// be performed in the order in which they are returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Append these records to the partition in order, with `acks=all`. Then send
@@ -133,7 +135,8 @@ pub enum Action {
         /// empty.
         snapshot: Vec<Record>,
     },
-    /// Trim the log. All earlier records are either repeated in the snapshot or obsolete.
+    /// Delete the log records below the offset `to`, where a snapshot of the full state begins.
+    /// Those records are either repeated in the snapshot or obsolete.
     Trim {
         /// The first offset of the newest committed snapshot.
         to: Offset,
@@ -153,7 +156,8 @@ pub enum Action {
     Expired(GroupId),
     /// Send the response to a request.
     Reply {
-        /// The ticket of the request.
+        /// The ticket that arrived with the request. It identifies the request that this reply
+        /// belongs to.
         ticket: Ticket,
         result: Result<GroupReply, GroupError>,
     },
@@ -162,7 +166,8 @@ pub enum Action {
     Reload,
 }
 
-/// The groups of one partition of the internal topic.
+/// The coordinator's state machine for the groups that are stored in one partition of the internal
+/// topic `__groups`.
 #[derive(Debug, Default)]
 pub struct Groups {
     members: Memberships,
@@ -210,12 +215,14 @@ impl Groups {
         }
     }
 
-    /// Sets a lower bound, derived from the wall clock, for the numbers in the receipts of work
-    /// queue jobs. If the log already has higher numbers, numbering continues above those.
+    /// Sets a lower bound, derived from the wall clock, for the numbers in job receipts. A receipt
+    /// identifies one delivery of a job to a worker. If the log already has higher numbers,
+    /// numbering continues above those.
     ///
-    /// Receipt numbers must not repeat, and normally the log ensures that. However, the log does
-    /// not record the numbers used by queues that an older broker dropped, or by the cluster that a
-    /// backup came from. Starting from the clock avoids those numbers too.
+    /// Receipt numbers must not repeat, and normally the log ensures that. However, the log lacks
+    /// the numbers of work queues that a broker of an older release dropped. After a restore from a
+    /// backup, it also lacks the numbers that the original cluster used. Starting from the clock
+    /// avoids those numbers too.
     pub fn number_receipts_from(&mut self, wall_ms: u64) {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }
@@ -329,9 +336,10 @@ impl Groups {
         self.dispatch(now, ticket, request, actions);
     }
 
-    /// Starts the next round, which appends the accumulated log records and holds their replies
-    /// until the append is committed. Does nothing if the next round is empty or another round is
-    /// in flight.
+    /// Starts the next round. A round appends the accumulated log records, or confirms this
+    /// broker's leadership if there is nothing to append. The replies to the round's requests are
+    /// held back until the round succeeds. Does nothing if the next round is empty or another round
+    /// is in flight.
     fn start_round(&mut self, now: Mono, actions: &mut Vec<Action>) {
         if self.in_flight.is_some() {
             return;
@@ -397,9 +405,9 @@ impl Groups {
                 .dead_letter_written(now, dead_letter, DeadLetterOutcome::Later);
         }
 
-        // This round appended nothing and only failed to confirm leadership, so the state in memory
-        // still matches the log. Keep its transaction markers, so that they are written once a
-        // later round succeeds.
+        // If this round appended nothing and only failed to confirm leadership, the state in memory
+        // still matches the log. Move the round's unwritten transaction markers to the next round,
+        // so that they are written once a later round succeeds.
         if !round.appends {
             self.next.endings.extend(round.endings);
             return;
@@ -432,9 +440,10 @@ impl Groups {
         }
         self.sweep(now);
 
-        // Exclude groups that have work queues. They never expire, because a work queue guarantees
-        // that no job is lost. In addition, if the queue belongs to a `Subscription` resource, the
-        // operator would recreate it, and it would start again from the topic's first record.
+        // Exclude groups that have work queues. These groups never expire, because a work queue
+        // guarantees that no job is lost. In addition, the operator would recreate an expired queue
+        // that belongs to a `Subscription` resource, and the new queue would start again from the
+        // topic's first record.
         let mut idle = self.positions.groups();
         idle.retain(|group| !self.members.has_members(group) && !self.work.has_group(group));
         let expired = self.expiry.count_step(now, idle, &mut self.next);

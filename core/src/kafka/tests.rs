@@ -6,8 +6,9 @@ use super::*;
 
 #[test]
 fn a_head_is_read_and_what_is_not_known_is_named() {
-    // Metadata, version 12, correlation 7, client "c", no tags, one topic without id, named "t", no
-    // tags.
+    // The frame is a Kafka Metadata request of version 12. Its header has correlation id 7, client
+    // id "c" and no tagged fields. Its body lists one topic named "t", without a topic id or tagged
+    // fields.
     let mut frame = b"\0\x03\0\x0c\0\0\0\x07\0\x01c\0\x02".to_vec();
     frame.extend([0; 16]);
     frame.extend(b"\x02t\0\0\0\0");

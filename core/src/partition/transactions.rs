@@ -137,7 +137,8 @@ pub(super) struct Transactions(Option<Box<State>>);
 #[derive(Debug, Default)]
 struct State {
     known: Known,
-    /// The batches at and after [`Known::unstable_from`].
+    /// The transactional batches and markers at and after [`Known::unstable_from`], the first batch
+    /// whose transaction has no marker below the high watermark.
     unstable: VecDeque<TransactionBatch>,
     /// The markers in `unstable`, by producer id and offset.
     markers: BTreeMap<(u64, Offset), Part>,
@@ -260,8 +261,9 @@ impl State {
         self.unstable = unstable;
     }
 
-    /// Removes the first unstable batch and applies `outcome`, the marker that ended its
-    /// transaction.
+    /// Removes `batch`, the oldest batch in `unstable`, now that the marker of its transaction is
+    /// below the high watermark. `outcome` is that marker's type, commit or abort. Unless the batch
+    /// holds committed records, it is added to the offsets that readers skip.
     fn settle(&mut self, batch: TransactionBatch, outcome: Part) {
         let start = batch.base_offset;
         let end = batch.end_offset;

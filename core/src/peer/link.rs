@@ -1,11 +1,19 @@
 //! Frames of a link, a long-lived connection between two brokers. A response carries the number of
 //! its request, so many requests can be in flight and responses can arrive in any order.
 //!
-//! Integers are little-endian. A frame is `body length u32 · number u32 · kind u8 · body`. A
-//! request body is JSON, the format of [`crate::peer::replicate`], or an [`AppendRequest`]: `topic
-//! 16 bytes · partition u32 · acks u8 · expected end u64, all ones for any · timeout in
-//! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A typed request and its
-//! response are `head length u32 · head, JSON · body`.
+//! Integers are little-endian. A frame is `body length u32 · number u32 · kind u8 · body`. The
+//! format of the body depends on the kind of request.
+//!
+//! A replication request has the format of [`crate::peer::replicate`].
+//!
+//! An [`AppendRequest`] is `topic 16 bytes · partition u32 · acks u8 · expected log end u64 ·
+//! timeout in milliseconds u32 · receipts · batch`. An expected log end of `u64::MAX` matches any
+//! log end. The receipts record the batch's idempotency keys, and are omitted if it has none.
+//!
+//! A request of the kind `Rpc` and its response are
+//! `head length u32 · head as JSON · remaining bytes`.
+//!
+//! All other requests and responses are JSON, or empty.
 
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::LINK_BODY_BYTES_MAX;
@@ -43,7 +51,8 @@ pub enum Kind {
     /// internal topic for delayed records. The request names that partition, its leader epoch and
     /// the target topic. The response is an `Option` of the count.
     Delayed = 9,
-    /// A [`crate::peer::Request`].
+    /// A [`crate::peer::Request`], such as a fetch or a proposed metadata change. The type of the
+    /// response depends on the request.
     Rpc = 10,
 }
 
@@ -83,7 +92,7 @@ pub enum FrameError {
 
 const HEAD_BYTES: usize = 9;
 
-/// Appends a frame whose body comes in parts.
+/// Appends one frame to `out`. The frame's body is the concatenation of `parts`.
 pub fn put(number: u32, kind: Kind, parts: &[&[u8]], out: &mut BytesMut) {
     let length = parts.iter().map(|part| part.len()).sum::<usize>();
     out.reserve(HEAD_BYTES + length);
@@ -97,7 +106,8 @@ pub fn put(number: u32, kind: Kind, parts: &[&[u8]], out: &mut BytesMut) {
 /// shares the memory of `input`.
 ///
 /// # Errors
-/// See [`FrameError`]. No memory is allocated for a length that exceeds the limit.
+/// Returns a [`FrameError`] if the frame's kind is unknown, or if its declared body length exceeds
+/// the limit. No memory is allocated for such a body.
 pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(mut head) = input.get(..HEAD_BYTES) else {
         return Ok(None);
@@ -156,9 +166,9 @@ pub struct AppendRequest {
     pub acks: Acks,
     /// Reject the append unless the log ends at this offset.
     pub expected_offset: Option<Offset>,
-    /// How long the leader may take, in milliseconds.
+    /// How long the leader may take to respond to this request, in milliseconds.
     pub timeout_ms: u32,
-    /// The records.
+    /// The records to append.
     pub batch: Batch,
 }
 

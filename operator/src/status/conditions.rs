@@ -28,7 +28,8 @@ fn verdict(status: &'static str, reason: &'static str, message: impl Into<String
     }
 }
 
-/// Returns the verdicts in the order of [`TYPES`].
+/// Computes the status, reason and message (the verdict) of each condition of a `Topic` object.
+/// Returns the verdicts in the order of the condition types in [`TYPES`].
 pub(super) fn judge(seen: &Seen<'_>) -> [Verdict; TYPES.len()] {
     let accepted = accepted(seen);
     let programmed = programmed(seen.outcome);
@@ -257,8 +258,9 @@ fn replicated(topic: &TopicDescription) -> Verdict {
     }
 }
 
-/// Derives `Ready` from the first condition that is not `True`. `False` takes precedence over
-/// `Unknown`.
+/// Derives the `Ready` condition from `conditions`. `Ready` copies the first condition that is
+/// `False`, or else the first that is `Unknown`. While the object is being deleted, `Ready` is
+/// `False` regardless of `conditions`.
 fn ready(outcome: &Outcome, conditions: [&Verdict; 3], observed: Option<&Observed>) -> Verdict {
     match outcome {
         Outcome::Deleting(message) => return verdict(FALSE, "Deleting", message),

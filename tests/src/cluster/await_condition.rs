@@ -28,7 +28,8 @@ pub async fn fault_lasts(duration: Duration) {
 /// Polls until `check` succeeds, and returns its result.
 ///
 /// # Panics
-/// Panics with the last error if `check` still fails at the scaled deadline.
+/// Panics with the last error if `check` still fails after `deadline`, multiplied by the factor
+/// that `timeout_scale` returns.
 #[track_caller]
 pub fn eventually<T, F>(what: &str, deadline: Duration, check: F) -> impl Future<Output = T>
 where

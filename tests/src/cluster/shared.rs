@@ -10,7 +10,8 @@ use tokio::sync::{Mutex, MutexGuard};
 /// How long an unused cluster keeps running, counted from the start of the last test that used it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// A cluster that tests of one process use one after the other, or together.
+/// A cluster that is shared by the tests of one process. A test uses it either exclusively or at
+/// the same time as other tests.
 #[derive(Debug)]
 pub struct Shared {
     settings: fn() -> Settings,

@@ -61,7 +61,7 @@ pub fn encode_in_transaction(records: &[Record], producer: Producer) -> Bytes {
     encode_with(TRANSACTIONAL, records, Some(producer))
 }
 
-/// As [`encode`], with any attributes.
+/// Encodes one batch like [`encode`], but sets the batch's attribute flags to `attributes`.
 pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer>) -> Bytes {
     let Producer {
         id,
@@ -118,7 +118,7 @@ pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer
 /// Decodes consecutive batches, and returns their records and the offset after the last batch.
 ///
 /// # Errors
-/// A batch is compressed.
+/// Fails if a batch is compressed.
 pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
     let mut all = Vec::new();
     let mut end = -1;

@@ -29,7 +29,7 @@ const BROKERS_MAX: u32 = 5;
 /// How long brokers may take to agree on a controller.
 const CONTROLLER_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A release called `pubsub`.
+/// An installation (release) of the Helm chart, with the release name `pubsub`.
 #[derive(Debug)]
 pub struct Release {
     /// The namespace that the release is installed in.
@@ -529,7 +529,8 @@ pub async fn forget(namespace: &str) {
         .expect("the resource definition goes");
 }
 
-/// Returns the value of a field by its path, or `null`.
+/// Returns the field of `object` at `path`, a JSON Pointer such as `/metadata/uid`. Returns `null`
+/// if there is no such field.
 pub fn at<'a>(object: &'a Value, path: &str) -> &'a Value {
     object.pointer(path).unwrap_or(&Value::Null)
 }

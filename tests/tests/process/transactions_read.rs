@@ -89,7 +89,8 @@ impl Log {
         );
     }
 
-    /// Ends a transaction, and waits for its marker at this offset.
+    /// Commits or aborts the producer's transaction. Then waits until the transaction's marker,
+    /// which is expected at the offset `marker`, is replicated.
     async fn finish(&self, producer: &mut Transactor, commits: bool, marker: i64) {
         if commits {
             producer.commit().await

@@ -16,7 +16,8 @@ pub(crate) struct Modules(pub(crate) BTreeMap<Segments, Source>);
 pub(crate) enum Target {
     /// A module of the same crate.
     Module(Segments),
-    /// An item outside this crate. The path has its imported names replaced with their full paths.
+    /// An item outside this crate. If the path began with an imported name, that name has been
+    /// replaced with its full path.
     External(Segments),
 }
 

@@ -59,8 +59,9 @@ impl Conversation {
             );
         };
         // Assign the member id before the actual join, so that the client keeps its id even if the
-        // response to that join is lost. Clients before version 4 do not understand
-        // `MemberIdRequired`.
+        // response to that join is lost. The `MemberIdRequired` error returns the id and makes the
+        // client join again with it. Clients that use a JoinGroup version below 4 do not understand
+        // that error.
         if asked.member.is_empty() && asked.instance.is_none() && v >= 4 {
             *self.member.issued() = Some(id.clone());
             return refuse(to, Code::MemberIdRequired, id.as_str());

@@ -18,7 +18,8 @@ impl Reading<'_> {
     /// caller must charge the records that it includes in its response.
     ///
     /// # Cancel safety
-    /// This method is cancel safe, because it changes nothing.
+    /// This method is cancel safe. It charges the quota only after its last `await`, so a cancelled
+    /// call charges nothing.
     pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
         // Check the quota only for authorized callers. Other callers must get an authorization
         // error, and learn nothing about the topic's tenant.

@@ -1,5 +1,5 @@
-//! Reclaims the disk space of deleted batches in a migrated file, which is the single records file
-//! of a release without segments.
+//! Reclaims the disk space of deleted batches in a migrated file. Releases without segments stored
+//! all records in one SQLite file, which is called the migrated file after an upgrade.
 //!
 //! SQLite cannot shrink that file in place, and a nearly full volume has no space for a copy of the
 //! remaining batches. Instead, this module deletes the rows of deleted batches, which puts their
@@ -16,14 +16,16 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Maximum bytes of rows that one transaction deletes. Its journal may be just as large.
+/// The maximum size of the rows that one SQLite transaction deletes, in bytes. The transaction's
+/// journal may need as much disk space as those rows.
 const DELETED_BYTES_MAX: i64 = 8 << 20;
 
 /// The state of a traversal (walk) of SQLite's freelist that punches holes for the free pages.
 /// SQLite adds newly freed pages at the front of the list.
 #[derive(Default)]
 pub(super) struct Holes {
-    /// The trunk page to visit next; 0 between walks.
+    /// The page number of the freelist trunk page to visit next, or 0 if no walk is in progress. A
+    /// trunk page lists free pages and links to the next trunk page.
     next: u32,
     /// `first` is the freelist trunk page at which the current walk began, and `last` is the one at
     /// which the previous walk began. The current walk ends at `last`, because the previous walk
@@ -35,8 +37,10 @@ pub(super) struct Holes {
 }
 
 impl Holes {
-    /// Frees some space. Returns whether there may be more; `None` if the file system cannot punch
-    /// holes.
+    /// Performs one step of reclaiming the disk space of deleted batches. Returns `Some(true)` if
+    /// more steps may be needed, and `Some(false)` if nothing is left to reclaim. Returns `None` if
+    /// holes cannot be punched, for example because the file system does not support them or the
+    /// file is corrupt.
     pub(super) fn punch_some(
         &mut self,
         segments: &Segments,
@@ -49,8 +53,9 @@ impl Holes {
         // rows changes the freelist.
         if self.next == 0 && self.has_walked {
             let snapshot = sql.unchecked_transaction()?;
-            // Verify the catalog first. If corruption had removed an extent from the catalog, the
-            // extent's rows would appear unused and would be deleted below.
+            // Verify the catalog first. The catalog lists the ranges of rows (extents) that are in
+            // use. If corruption had removed an extent from the catalog, the extent's rows would
+            // appear unused and would be deleted below.
             catalog::verify_live_bytes(&snapshot, MIGRATED)?;
             let extents = catalog::extents_in(&snapshot, MIGRATED, usize::MAX)?;
             drop(snapshot);
@@ -100,7 +105,8 @@ impl Holes {
         None
     }
 
-    /// Punches holes for the leaf pages of the next trunk page.
+    /// Punches holes for the free pages (leaf pages) that the next trunk page lists. SQLite's
+    /// freelist is a linked list of such trunk pages.
     fn walk(&mut self, file: &File) -> io::Result<()> {
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"));
         let mut header = [0; 100];

@@ -21,18 +21,22 @@ enum Step {
     /// Append batches with these record counts.
     Append(Vec<u64>),
     /// Append batches of idempotent producers with these record counts. The second field is a
-    /// producer whose earlier batches are forgotten.
+    /// producer id. The same write makes the store forget the deduplication state of that
+    /// producer's earlier batches.
     Produce(Vec<u64>, u8),
-    /// Truncate this many batches, then append one in a new epoch.
+    /// Remove this many batches from the end of the log, then append one batch in a new leader
+    /// epoch.
     Truncate(usize),
     /// Reset the log to start this many offsets after its end.
     Reset(u64),
     /// Advance the log start by this many records.
     Trim(u64),
     Delete,
-    /// A batch of this many bytes, which may bypass the head.
+    /// Append a batch of this many bytes. A large enough batch is written directly to a segment
+    /// instead of to the head.
     Large(usize),
-    /// Finish background work, with or without flushing the head.
+    /// Wait until the store has no background work left. If the field is `true`, first flush the
+    /// batches in the head into segments.
     Drain(bool),
     /// Simulate compaction by replacing batches with a placeholder for removed records (a gap). The
     /// fields are the index of the first batch and the number of batches.
@@ -251,7 +255,8 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
         } else if let Step::Compact(first, count) = step {
             let (partition, model) = &mut models[usize::from(second)];
             let changes = model.compact(first, count);
-            // A flush in progress may cause the compaction to be rejected.
+            // The store may reject the compaction if it is flushing batches from the head into
+            // segments at the same time.
             if opened
                 .store
                 .compact(*partition, 0, changes.clone(), None)

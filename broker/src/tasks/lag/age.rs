@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// Maximum number of records that are read concurrently.
 const AT_ONCE: usize = 8;
-/// Timeout for reading all records.
+/// The total time allowed for reading the records whose ages are measured in one call to `ages`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Seconds since each record was published, by partition and offset.

@@ -6,7 +6,7 @@ use crate::publish::recipe::Refusal;
 use encoding_rs::{Decoder, DecoderResult, Encoding};
 use std::io::BufRead;
 
-/// Position in the input.
+/// The parser's position relative to the JSON array that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ParserState {
     /// Before an array, or after one.

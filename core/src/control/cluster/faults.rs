@@ -74,8 +74,8 @@ impl Cluster {
         }
     }
 
-    /// Proposes a new topic to every broker that considers itself the controller. Returns the
-    /// tickets.
+    /// Proposes a new topic to every broker that considers itself the controller. Returns one
+    /// ticket per proposal, which identifies the reply to that proposal.
     fn ask_controllers(&mut self, name: u64) -> Vec<Ticket> {
         let ids: Vec<_> = self.nodes.keys().copied().collect();
         let leading = |id: &BrokerId| self.nodes[id].machine.status(self.now).leading;

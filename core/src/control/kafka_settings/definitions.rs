@@ -21,7 +21,7 @@ pub enum Kind {
     Replicas,
 }
 
-/// One setting.
+/// The definition of one Kafka topic setting: its name, type and default.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
     pub name: &'static str,

@@ -9,9 +9,9 @@ use crate::ids::{GroupId, TopicId};
 use crate::record::transaction::{Marker, TransactionNumber};
 use std::collections::BTreeMap;
 
-/// How long a group remembers that a transaction has ended, so that it can reject late commits of
-/// that transaction, in milliseconds. This is far longer than a request between two coordinators
-/// can take.
+/// How long a group remembers that a transaction has ended, in milliseconds. During this time the
+/// group rejects late offset commits of that transaction. The time is far longer than a request
+/// between a transaction's coordinator and a group's coordinator can take.
 const ENDED_KEPT_MS: u64 = TIMEOUT_MS_MAX;
 
 #[derive(Debug, Default)]
@@ -126,8 +126,10 @@ impl PendingOffsets {
             .collect()
     }
 
-    /// Remembers that a marker's transaction has ended in a group, for [`Self::require_open`].
-    /// Returns the log record, unless the marker is a duplicate.
+    /// Remembers that the transaction of `marker` has ended in `group`, so that
+    /// [`Self::require_open`] can reject its late offset commits. Returns the log record that
+    /// stores this fact. Returns `None` if the marker has no transaction number, or if this
+    /// transaction or a later one of the same producer has already ended.
     pub(super) fn remember_end(
         &mut self,
         now: Mono,

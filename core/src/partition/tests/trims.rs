@@ -1,5 +1,7 @@
-//! Tests of deleting records on request. The new log start may lie inside a batch, and the low
-//! watermark shows when the deletion is durable.
+//! Tests of deleting records on request, which advances the log start. The new log start may lie
+//! inside a batch. The deletion is durable once the low watermark reaches the new log start. The
+//! low watermark is the offset below which records are deleted on every live follower and on every
+//! replica that could become leader.
 
 use super::super::*;
 use super::world::*;

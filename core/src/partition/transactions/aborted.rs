@@ -35,7 +35,8 @@ impl Aborted {
         }
     }
 
-    /// Frees whole chunks below an offset.
+    /// Frees the chunks in which all ranges end at or below `offset`. A chunk that also has later
+    /// ranges is kept whole.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         let below = self.chunks_below(offset);
         if below > 0 {

@@ -9,8 +9,9 @@ use pubsub_core::ids::{BrokerId, ControllerEpoch};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::peer::messages::Message;
 
-/// Waits for a controller other than `not`. Reports a violation of V1 if there is none after 10
-/// seconds.
+/// Waits until there is a controller, and returns its id. If `not` is set, the controller must be a
+/// different broker. If there is no such controller after 10 seconds, reports that the cluster
+/// failed to regain a controller (V1).
 pub(super) fn controller_but(world: &mut World, not: Option<BrokerId>) -> Flow<BrokerId> {
     let found = world.run_until(10_000, |world| {
         world.controller().is_some_and(|id| Some(id) != not)
@@ -46,7 +47,8 @@ fn is_from(packet: &Packet, from: BrokerId, kinds: &[&str]) -> bool {
 /// others elect a new one. Both controllers are asked to create a topic.
 ///
 /// # Errors
-/// [`crate::sim::world::Stop`] once an invariant is broken. The same applies to all scripts here.
+/// Like every scenario in this module, returns [`crate::sim::world::Stop`] as soon as an invariant
+/// is violated.
 pub(super) fn split_brain_classic_bully(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     let ids = world.ids();
@@ -215,7 +217,7 @@ pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
 }
 
 /// A controller's proposals of a new image (ACCEPT messages) are delayed, and arrive after another
-/// controller has replaced it.
+/// broker has become the controller.
 pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -238,8 +240,10 @@ pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Only one broker accepts a proposed image. The controller of a later epoch adopts that image, and
-/// then fails immediately.
+/// A controller proposes an image, but its ACCEPT messages are lost, so no other broker accepts the
+/// image. The controller is then killed and restarted, and a controller of a later epoch may adopt
+/// the uncommitted image. This repeats eight times, so that the later controller fails soon
+/// afterwards too.
 pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     for round in 0..8 {
         let old = controller_but(world, None)?;
@@ -487,8 +491,9 @@ pub(super) fn discovery_restart_empty(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter's volume is replaced while another voter's candidacy for the present epoch is still
-/// open.
+/// Tests that a candidate stops campaigning for an epoch that another broker has already won. To
+/// provoke that situation, a voter's volume is replaced, the controller restarts, and copies of the
+/// candidates' vote requests arrive late.
 pub(super) fn candidate_survives_same_epoch_accept(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;

@@ -37,7 +37,9 @@ impl Run {
         Ok((Transactor::init(address, &id, version).await?, version))
     }
 
-    /// Writes records in the transaction. Also commits an offset, unless `pick` is a multiple of 3.
+    /// Writes records in the transaction. Also commits a consumer group offset in the transaction,
+    /// unless `pick` is a multiple of 3. `pick` is an arbitrary number that selects the partitions
+    /// and the offset.
     pub(super) async fn transact(
         &mut self,
         topic: usize,

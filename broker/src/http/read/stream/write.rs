@@ -19,7 +19,8 @@ const RETRY_MS: u32 = 500;
 /// clients would otherwise keep displacing each other in quick succession.
 const RETRY_FENCED_MS: u32 = 5_000;
 
-/// Writes an event.
+/// Encodes a server-sent event of type `kind`, with `data` as JSON. The event includes the stream's
+/// current event id, if there is one.
 fn event(kind: &str, stream: &Stream, data: &impl Serialize) -> Vec<u8> {
     let data = serde_json::to_string(data).expect("plain data");
     format!("event: {kind}\n{}data: {data}\n\n", id_line(stream)).into_bytes()

@@ -70,8 +70,9 @@ impl Work {
             self.changed.insert((id.clone(), *partition));
         }
 
-        // Add the log records now instead of at the end of the step. A request that adds records is
-        // known to have changed state, so its outcome is reported as unknown if the append fails.
+        // Add the log records now instead of at the end of the step. The coordinator considers a
+        // request to have changed state only if the request itself added log records. If the append
+        // fails, only such a request is reported as having an unknown outcome.
         self.log_changes(now, positions, next);
         count
     }
