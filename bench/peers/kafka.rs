@@ -24,7 +24,7 @@ pub(crate) struct Kafka {
 
 /// The contents of a producer's requests.
 pub(crate) enum Records {
-    /// One batch of this many records.
+    /// Each request carries the same pre-encoded batch. The number is the batch's record count.
     Batch(Bytes, u32),
     /// Each request carries all records that are waiting to be sent, spread evenly over the
     /// partitions. The vector holds a pre-encoded batch for each size: the batch at index `n` has
@@ -143,7 +143,8 @@ pub(crate) fn produce(topic: &str, batches: &[(u32, Bytes)], number: u32, out: &
         .string(topic);
     let start = out.len();
     request(Api::Produce, 3, number, &head.into_bytes(), out);
-    // The batches are appended in place, so that they are copied only once.
+    // Append the batches directly to `out` instead of to the request body above, so that they are
+    // copied only once. The request's length is corrected afterwards.
     out.extend_from_slice(&int(batches.len()));
     for (partition, batch) in batches {
         out.extend_from_slice(&partition.to_be_bytes());

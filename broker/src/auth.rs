@@ -350,8 +350,10 @@ impl Access {
             key,
             account,
         };
-        // The ticket may refer to a signing key that the issuing broker knows but this broker has
-        // not learned yet. If that is possible, return a retryable denial instead of a final one.
+        // A ticket is a token that a broker has issued. It can name the key that signed the
+        // caller's original token. The issuing broker may know that key although this broker has
+        // not learned it yet. If that is possible, return a retryable denial instead of a final
+        // one.
         let is_ready = self.is_ready();
         if let (Some(key), Err(denied)) = (&found.key, self.check_origin(&found)) {
             let issuer = self.issuer_of(&found.identity);

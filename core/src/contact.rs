@@ -20,11 +20,12 @@ use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time between two ticks, in milliseconds, before the timeout scale is applied.
+/// The time between two ticks, in milliseconds, before it is multiplied by `PUBSUB_TIMEOUT_SCALE`.
 pub const TICK_MS: u64 = 250;
 /// The number of ticks between two requests to a responsive controller.
 const PROBE_TICKS: u64 = 4;
-/// The number of ticks without a controller after which all brokers and discovery are queried.
+/// After this many ticks without confirmation from the controller, this broker asks all other
+/// brokers and the discovery service which brokers are alive.
 const SEARCH_TICKS: u64 = 8;
 /// The number of ticks for which a response from another broker counts as proof of contact. The
 /// period is long enough for several controller elections.
@@ -61,7 +62,8 @@ pub struct Local {
 }
 
 impl Local {
-    /// Collects the state from the broker's applied image, control plane and health monitor.
+    /// Collects this broker's local state from the image that it has applied, its control plane's
+    /// status and its health monitor's assessment.
     pub fn new(me: BrokerId, image: &Image, status: &Status, health: &Assessment) -> Self {
         let is_disk_stalled = health.is_stalled(me);
         let membership = Membership {
@@ -204,8 +206,8 @@ impl Contact {
         }
     }
 
-    /// Records a response. `theirs` is `None` if the sender has no membership yet, or runs an older
-    /// release.
+    /// Records a response from `source`. `theirs` is the sender's view of which brokers are alive.
+    /// It is `None` if the sender has no such view yet, or runs an older release.
     pub fn responded(&mut self, local: &Local, source: Source, theirs: Option<&Membership>) {
         let own = &local.membership;
         if theirs.is_some_and(|theirs| theirs.cluster_id != own.cluster_id) {

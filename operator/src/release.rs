@@ -28,10 +28,12 @@ use serde_json::json;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long the `release` command holds the Lease, which keeps a running operator inactive until it
+/// How long the `release` command holds the Lease. This keeps a running operator inactive until it
 /// has been uninstalled. If that operator got the Lease back earlier, it would add the finalizers
-/// again. An operator of a later installation does not wait for this time, because it has a
-/// different service account.
+/// again.
+///
+/// The Lease records the service account of the operator that it blocks. An operator of a later
+/// installation has a different account, and may therefore take the Lease immediately.
 const HELD_OFF: Duration = Duration::from_secs(120);
 /// How long a running operator may take to notice that it lost the Lease. Its renewal interval is
 /// shorter than this.

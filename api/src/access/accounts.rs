@@ -23,9 +23,10 @@ const USUAL_AUDIENCES: [&str; 2] = [
 #[serde(default)]
 #[non_exhaustive]
 pub struct AccountKeys {
-    /// The public keys, as Kubernetes publishes them (RFC 7517).
+    /// The public keys that verify service account tokens, as the JSON Web Keys (RFC 7517) that
+    /// Kubernetes publishes.
     pub keys: Vec<Value>,
-    /// The issuers of the cluster's tokens.
+    /// The issuers of the Kubernetes cluster's service account tokens.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub issuers: Vec<String>,
     /// The audiences of the Kubernetes API server. A pod's default service account token is issued

@@ -25,7 +25,7 @@ pub struct Endpoint {
     pub peer_base: String,
 }
 
-/// A shared directory of brokers.
+/// The addresses of all brokers, shared between tasks.
 #[derive(Clone, Default)]
 pub(crate) struct Endpoints {
     sources: Arc<RwLock<Sources>>,
@@ -82,8 +82,9 @@ impl Endpoints {
         }
     }
 
-    /// Stores the addresses from an image that was accepted before this process started, whether or
-    /// not it is committed.
+    /// Remembers the brokers' addresses in `image`, as a fallback for when no other source has
+    /// them. `image` is the cluster metadata that this broker stored before this process started.
+    /// It need not be committed.
     pub(crate) fn remember(&self, image: &Image) {
         let entries = image
             .brokers
@@ -92,9 +93,12 @@ impl Endpoints {
         self.write().remembered = entries.collect();
     }
 
-    /// Merges entries from discovery. If two entries have the same volume, the one with the higher
-    /// boot number is kept. Discovery's responses are not signed, so the number and length of
-    /// entries are limited to what a real discovery process would store.
+    /// Merges the broker addresses that the discovery service reported. An entry replaces the known
+    /// entry for its broker, unless the known entry has the same volume id and a higher boot number
+    /// (count of process starts).
+    ///
+    /// Discovery's responses are not signed and could be forged. The number and length of entries
+    /// are therefore limited to what a real discovery process would store.
     pub(crate) fn learn_discovery(&self, brokers: &[DiscoveryEndpoint]) {
         let mut sources = self.write();
         for entry in brokers {

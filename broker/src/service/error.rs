@@ -79,7 +79,8 @@ impl ServiceError {
         self
     }
 
-    /// Sets the leader and its address.
+    /// Adds the broker that should handle the request, and the base URL of its client listener, to
+    /// the error. That broker is the partition's leader, or the controller for an admin request.
     pub(crate) fn leader(mut self, leader: Option<BrokerId>, api_base: Option<String>) -> Self {
         self.0.leader = leader;
         self.0.leader_api_base = api_base;
@@ -170,7 +171,7 @@ pub(crate) fn key_reused() -> ServiceError {
     ServiceError::new(ProblemCode::IdempotencyKeyReused, detail)
 }
 
-/// Converts the error of an append.
+/// Converts the error of an append to a `ServiceError`.
 pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
     let text = error.to_string();
     match error {
@@ -235,7 +236,7 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
     .partition(partition)
 }
 
-/// Converts the controller's rejection of an admin request.
+/// Converts the controller's rejection of an admin request to a `ServiceError`.
 pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
     let text = refusal.to_string();
     match refusal {
@@ -282,7 +283,7 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
     }
 }
 
-/// Converts the error of a group's coordinator.
+/// Converts an error from a group's coordinator to a `ServiceError`.
 pub(crate) fn group(error: &GroupError) -> ServiceError {
     let text = error.to_string();
     match error {

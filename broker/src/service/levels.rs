@@ -1,4 +1,5 @@
-//! Features that must wait until every broker supports them.
+//! Lets a request wait for, or require, the cluster feature level that it needs. A feature becomes
+//! available only when every broker supports it.
 
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -28,10 +29,11 @@ impl Service {
         self.reaches(feature)
     }
 
-    /// As [`Service::await_level`], for a request that fails without the level.
+    /// Waits for the feature level of `feature` as [`Service::await_level`] does, but fails if the
+    /// level is not reached.
     ///
     /// # Errors
-    /// `UNSUPPORTED`, with a message that names the feature.
+    /// Returns `UNSUPPORTED`, with a message that names the feature.
     pub(crate) async fn require_level(
         &self,
         feature: Feature,
@@ -48,11 +50,12 @@ impl Service {
         Err(ServiceError::new(ProblemCode::Unsupported, detail))
     }
 
-    /// Requires the feature level for work queues and delayed records, whose state older brokers
-    /// would lose.
+    /// Checks that the cluster's feature level allows work queues and delayed records. These need a
+    /// feature level because older brokers would lose their state.
     ///
     /// # Errors
-    /// See [`Service::require_level`].
+    /// Returns `UNSUPPORTED` if the level is not reached after a short wait, as
+    /// [`Service::require_level`] does.
     pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
         self.require_level(Feature::Queues, "work queues and delays")
             .await

@@ -29,7 +29,7 @@ pub(super) struct Extent {
     /// Lower and upper bounds of the timestamps that brokers assigned to the batches.
     pub(super) min_ts: i64,
     pub(super) max_ts: i64,
-    /// An upper bound of the producers' timestamps.
+    /// An upper bound of the timestamps that producers assigned to the extent's records.
     pub(super) producer_ts: i64,
 }
 
@@ -65,8 +65,8 @@ impl Extent {
         self.first_row + integer(offset.clamp(self.start, self.end) - self.start)
     }
 
-    /// Like [`Extent::narrowed`], but estimates the size, for when the batches in the range cannot
-    /// be measured.
+    /// Like [`Extent::narrowed`], but estimates the size in bytes from the share of the extent's
+    /// offsets that `to` covers. Use this when the actual size of the batches cannot be determined.
     pub(super) fn estimated(&self, to: Range<Offset>) -> Self {
         let share = u128::from(self.bytes) * u128::from(to.end - to.start)
             / u128::from(self.end - self.start);
@@ -212,7 +212,8 @@ pub(super) fn register(sql: &Connection) -> rusqlite::Result<i64> {
     Ok(sql.last_insert_rowid())
 }
 
-/// Records an append, after its extents were inserted.
+/// Updates a segment's sizes and storage keys in the catalog after batches were appended to the
+/// segment. Call this after inserting the extents of those batches.
 pub(super) fn record(sql: &Connection, usage: &Usage) -> rusqlite::Result<()> {
     sql.prepare_cached(
         "UPDATE segment SET file_bytes = ?2, bytes = ?3,
@@ -261,7 +262,8 @@ pub(super) struct Entry {
     pub(super) file_bytes: u64,
     /// The bytes of all batches in the file.
     pub(super) bytes: u64,
-    /// The bytes of the batches that extents still refer to.
+    /// The total size of the batches in the file that are still part of a replica's log. A batch is
+    /// part of a log while an extent (a catalog entry for a range of batches) refers to it.
     pub(super) live_bytes: u64,
     /// For how many seconds the segment has held deleted batches.
     pub(super) dead_seconds: Option<i64>,

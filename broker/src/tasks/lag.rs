@@ -19,10 +19,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of lag series per broker. Each series costs memory in Prometheus.
 const SHOWN_MAX: usize = 1_000;
 
-/// Measures lag until cancelled.
+/// Measures the lag of groups periodically, until cancelled. A value that a broker does not report
+/// in time is omitted until the next measurement.
 ///
 /// # Errors
-/// None; values that are not reported in time are omitted until the next measurement.
+/// Never fails.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
     while cancel
@@ -59,7 +60,8 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     Ok(())
 }
 
-/// Returns the largest lags, counting only partitions whose end offsets are known.
+/// Returns the lag of each group in each of its topics, limited to the `SHOWN_MAX` largest. A
+/// partition whose end offset is unknown adds nothing to the lag.
 fn lags(
     image: &Image,
     coordinated: &BTreeMap<u32, Places>,

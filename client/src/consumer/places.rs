@@ -54,11 +54,12 @@ impl Position {
 pub(super) enum Beginning {
     /// At this consumer's previous position.
     Kept,
-    /// At an offset.
+    /// Start at this offset.
     At(Offset),
     /// At the end of the partition's readable records.
     Latest,
-    /// At the first record at or after a time, in milliseconds since 1970.
+    /// Start at the first record whose timestamp is at or after this time, in milliseconds
+    /// since 1970.
     Since(i64),
 }
 
@@ -121,9 +122,10 @@ impl Places {
         if place.is_some_and(|place| !self.grouped || known(place)) {
             return Beginning::Kept;
         }
-        // Apply the configured start position only if the group has no committed offset. The
-        // exception is a consumer that does not commit its start position (`commit_start` is false,
-        // or it has no group): its configured start overrides a committed offset.
+        // A consumer that commits its start position applies the configured start position only if
+        // the group has no committed offset. For any other consumer (`commit_start` is false, or it
+        // has no group), the configured start position overrides a committed offset when the
+        // consumer first subscribes.
         let first = first && (!self.keeps_starts() || has_no_position(given));
         let open = place.is_none() && (first || (self.grouped && has_no_position(given)));
         match self.start {
@@ -173,12 +175,13 @@ impl Places {
         if at.is_some() {
             *place = fresh;
         } else if place.committed != committed {
-            // This consumer's last commit succeeded, but the response was lost.
+            // The consumer is keeping its position, so the group's new committed offset came from
+            // this consumer's own last commit. That commit succeeded, but its response was lost.
             place.committed(committed);
         }
-        // A start position of one of these kinds must be committed, in case another member takes
-        // over the partition. That member would otherwise look up a different offset for `Latest`
-        // or `Timestamp`, and would ignore `Offset`.
+        // A start position of `Latest`, `Timestamp` or `Offset` must be committed, in case another
+        // member takes over the partition. That member would otherwise look up a different offset
+        // for `Latest` or `Timestamp`, and would ignore `Offset`.
         let moves = matches!(
             self.start,
             Start::Latest | Start::Timestamp(_) | Start::Offset(_)
@@ -195,7 +198,8 @@ impl Places {
             .collect()
     }
 
-    /// Records that a partition's start position cannot be committed.
+    /// Gives up on committing a partition's start position. Called when the broker rejects that
+    /// commit because the offset is beyond the partition's end.
     pub(super) fn forget_start(&mut self, partition: u32) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             place.keep = false;

@@ -14,7 +14,8 @@ const TOLD_AFTER: Duration = Duration::from_millis(800);
 /// notices.
 const SLOW_TOLD_AFTER_MAX: Duration = Duration::from_secs(30);
 
-/// The argument of the [`super::TransportConfig::notice`] callback.
+/// A notification that a request is waiting for a response, or that a broker has responded again.
+/// It is passed to the [`super::TransportConfig::notice`] callback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// A request has no response yet and is still being attempted.

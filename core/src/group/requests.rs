@@ -154,7 +154,9 @@ pub fn delete(group: GroupId) -> Request<()> {
 /// Notifies a topic's work queues that records were purged. `log_starts` has the new first offset
 /// of each partition.
 pub fn purged(topic: TopicId, log_starts: Vec<(u32, Offset)>) -> Request<()> {
-    // The request goes to every coordinator, and their replies are merged into an empty list.
+    // The request goes to every coordinator. A single coordinator replies with `Done`. The broker
+    // merges these replies in the same way as replies to a list request, which results in an empty
+    // `Listed`.
     Request::new(GroupRequest::Purged { topic, log_starts }, |reply| {
         matches!(reply, GroupReply::Listed(_) | GroupReply::Done).then_some(())
     })
@@ -165,7 +167,8 @@ pub fn reset(group: GroupId, positions: Vec<(TopicId, u32, i64)>) -> Request<()>
     Request::new(GroupRequest::Reset { group, positions }, done)
 }
 
-/// Imports a reader's saved progress in one partition from a backup.
+/// Imports the progress of a group, or of a consumer without a group, in one partition from a
+/// backup. The progress includes the committed offset and the state of jobs.
 pub fn import(topic: TopicId, progress: Progress) -> Request<Result<(), TooManyRanges>> {
     Request::new(
         GroupRequest::Import { topic, progress },
@@ -195,7 +198,7 @@ pub fn configure(group: GroupId, topic: TopicId, change: SettingsChange) -> Requ
     Request::new(request, done)
 }
 
-/// Returns one page of a work queue's open jobs.
+/// Returns one page of a work queue's open jobs, which have been delivered and are not finished.
 pub fn list_jobs(
     group: GroupId,
     topic: TopicId,
@@ -218,7 +221,8 @@ pub fn list_jobs(
     })
 }
 
-/// Ends the backoff of the selected jobs, or of all jobs. Returns how many were waiting.
+/// Ends the retry backoff of the selected jobs, or of all jobs if `selected` is `None`. Returns how
+/// many of these jobs were waiting for a retry.
 pub fn retry_jobs(group: GroupId, topic: TopicId, selected: Option<Vec<JobId>>) -> Request<u64> {
     let request = GroupRequest::Jobs {
         group,
@@ -231,7 +235,9 @@ pub fn retry_jobs(group: GroupId, topic: TopicId, selected: Option<Vec<JobId>>) 
     })
 }
 
-/// Returns the offsets that are marked as redriven, by partition.
+/// Returns the offsets of the dead letters that have already been redriven, by partition of the
+/// dead-letter topic. `log_starts` has the first offset of each of these partitions. The
+/// coordinator first forgets the redriven offsets below them.
 pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTreeMap<u32, Marks>> {
     let operation = redrive::Operation::Read(log_starts);
     Request::new(
@@ -262,8 +268,8 @@ pub fn begin_redrive(
     )
 }
 
-/// Finishes a step of a redrive by closing its intent. Returns `false` if the intent was already
-/// closed.
+/// Finishes a step of a redrive by closing its intent, which is the logged list of batches that the
+/// step had to publish. Returns `false` if the intent was already closed.
 pub fn finish_redrive(ledger: LedgerId, intent: Uuid) -> Request<bool> {
     let operation = redrive::Operation::Finish(intent);
     Request::new(GroupRequest::Redrive { ledger, operation }, |reply| {
@@ -284,8 +290,9 @@ pub fn await_join(group: GroupId, member: ConsumerId) -> Request<Option<Generati
     Request::new(GroupRequest::Kafka { group, operation }, generation)
 }
 
-/// Returns the protocol type, the assignor and the member's assignment. Returns `None` until the
-/// group leader has sent the assignments in `shares`.
+/// Handles the SyncGroup step of a Kafka rebalance. The group leader passes all members'
+/// assignments in `shares`. Returns the protocol type, the assignor and this member's assignment,
+/// or `None` until the group leader has sent the assignments.
 pub fn sync(
     group: GroupId,
     member: ConsumerId,
@@ -340,7 +347,8 @@ pub fn consumer_heartbeat(group: GroupId, heartbeat: Heartbeat) -> Request<Assig
     )
 }
 
-/// Deletes committed offsets. Returns the topics whose offsets were kept because they are in use.
+/// Deletes a group's committed offsets in `partitions`, except in topics that the group is still
+/// reading. Returns the topics that were skipped for that reason.
 pub fn delete_offsets(group: GroupId, partitions: Partitions) -> Request<BTreeSet<TopicId>> {
     let operation = kafka::Operation::DeleteOffsets(partitions);
     Request::new(
@@ -410,7 +418,8 @@ pub fn end_transaction(
     Request::new(GroupRequest::Transaction { id, operation }, next_producer)
 }
 
-/// Aborts the open transaction for an administrator, and returns the new state.
+/// Aborts a transactional id's open transaction at an administrator's request. Returns the
+/// transactional id's new state.
 pub fn abort_transaction(
     id: TransactionalId,
     producer: Option<ProducerEpoch>,

@@ -18,7 +18,7 @@ pub struct Report {
     pub(super) pause: Delay,
     /// The round-trip time to the broker's nearest peer.
     pub(super) round_trip: Delay,
-    /// How long a write has made no progress.
+    /// How long a pending disk write has made no progress, in milliseconds.
     pub(super) unfinished_ms: u64,
     pub(super) disk_full: bool,
     pub(super) corrupt: bool,

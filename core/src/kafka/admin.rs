@@ -137,7 +137,8 @@ impl NewTopic<'_> {
         ))
     }
 
-    /// Returns the assignments in the order of their partitions.
+    /// Validates the explicit replica assignments, and returns the brokers of each partition,
+    /// ordered by partition index.
     fn replicas(&self) -> Result<Vec<Vec<BrokerId>>, Refused> {
         if !self.assignments.is_empty() && (self.partitions, self.replication_factor) != (-1, -1) {
             let why = "with replica assignments, the number of partitions and the replication factor must be -1";
@@ -206,7 +207,7 @@ pub fn created(to: &mut Writer, v: i16, all: &[Created]) {
 /// A topic of a DeleteTopics request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicRef {
-    /// The topic's name. It is optional from version 6 on.
+    /// The topic's name. From version 6 of the request on, the name is optional.
     pub name: Option<String>,
     /// The topic's id, from version 6 on.
     pub id: Option<TopicId>,

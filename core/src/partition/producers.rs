@@ -22,7 +22,7 @@ pub struct ProducerBatch {
     pub count: u32,
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// The records' timestamp, in milliseconds since the Unix epoch.
+    /// The highest timestamp of the batch's records, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Original {
 /// A producer that can be evicted.
 struct IdleProducer {
     id: Uuid,
-    /// The base offset of its last batch.
+    /// The base offset of the producer's last batch.
     last_offset: Offset,
     last_use: LastUse,
 }
@@ -184,14 +184,15 @@ impl Producers {
             .find(|producer| !has_open_transaction(producer.id))
     }
 
-    /// Returns the last use of the producer that has been idle longest.
+    /// Returns the `LastUse` of the producer that has been idle longest. The caller can use it to
+    /// compare idle producers across partitions.
     pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
         self.find_idlest(high_watermark)
             .map(|idlest| idlest.last_use)
     }
 
-    /// Evicts the producer that has been idle longest. Returns its id, and the offset below which
-    /// its batch metadata must be removed from disk.
+    /// Evicts the producer that has been idle longest. Returns the producer's id and an offset. The
+    /// caller must delete the stored metadata of that producer's batches below this offset.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let idlest = self.find_idlest(high_watermark)?;
         self.by_last.remove(&idlest.last_offset);
@@ -204,8 +205,9 @@ impl Producers {
         Some((idlest.id, idlest.last_offset + 1))
     }
 
-    /// Drops a producer's oldest committed batches beyond the limit. If there were any, returns the
-    /// producer and the offset of the first batch that remains.
+    /// Stops tracking a producer's committed batches, except for the newest `PRODUCER_BATCHES_MAX`.
+    /// If any batch was dropped, returns the producer and the offset of the first batch that
+    /// remains.
     fn forget_old(&mut self, id: Uuid, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let held = self.held.get_mut(&id)?;
         let committed = held.partition_point(|batch| batch.base_offset < high_watermark);
@@ -259,7 +261,7 @@ impl Producers {
         let Some(last) = self.last(producer.id) else {
             // The producer is unknown, but it may have written to this partition before. It may
             // have been evicted, or its records may have been deleted before this replica was
-            // created.
+            // created. In both cases its next sequence number is unknown, so accept any number.
             let may_have_forgotten =
                 self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
             return if may_have_forgotten {
@@ -277,7 +279,8 @@ impl Producers {
             return Verdict::Refused(AppendError::ProducerFenced { epoch });
         }
 
-        // The distance from the expected sequence is negative for sequences that were already used.
+        // `distance` is how far the batch's first sequence number is ahead of the expected one. It
+        // is negative if the batch starts with a sequence number that was already used.
         let expected = last.next_sequence();
         let distance = producer.ahead(producer.first_sequence, expected);
         if distance == 0 {
@@ -559,8 +562,9 @@ mod tests {
             assert_eq!(enter(&mut producers, id, id), []);
         }
         assert_eq!(enter(&mut producers, many, 0), [], "nothing is committed");
-        // Eviction removes a producer's batches only up to its last known batch, so a new batch
-        // that the producer appends in the same write stays tracked.
+        // Producers 1 and 2 are evicted. Each is returned with the offset just after its last known
+        // batch, and only metadata below that offset is deleted. A new batch that the producer
+        // appends in the same disk write therefore stays tracked.
         let both = [(Uuid::from_u128(1), 1), (Uuid::from_u128(2), 2)];
         assert_eq!(enter(&mut producers, many + 1, 2), both);
     }

@@ -11,7 +11,8 @@
 use crate::Mono;
 use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX};
 
-/// A pause is this many times as long as the transfer before it.
+/// After each catch-up transfer, the link pauses for up to this many times the duration of that
+/// transfer.
 const PAUSE_FACTOR: usize = 4;
 /// The maximum pause, in milliseconds. Without this limit, a transfer that was slow because of an
 /// outage would cause a very long pause.
@@ -30,7 +31,8 @@ const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 /// The throttle of one link.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// Bytes that were published to lagging partitions, and may be sent without a pause.
+    /// The number of bytes that may be sent without a pause. It grows whenever clients publish to a
+    /// partition in which the follower is catching up, because only the backlog is throttled.
     credit: usize,
     /// When the current catch-up transfer started. The next pause is computed from the time since
     /// then.
@@ -55,8 +57,8 @@ impl Throttle {
         self.busy_since = now;
     }
 
-    /// Records that the follower has acknowledged `bytes` of catch-up data. Returns the end of the
-    /// pause, if one is needed.
+    /// Records that the follower has acknowledged `bytes` of catch-up data. If the catch-up must
+    /// now pause, returns the time at which it may resume.
     pub(super) fn charge(
         &mut self,
         bytes: usize,

@@ -22,10 +22,11 @@ struct Namespace {
     deleted_ms: i64,
 }
 
-/// The accounts in the scope of one watch.
+/// The Kubernetes service accounts that one watch has reported. A watch covers either one namespace
+/// or all namespaces.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roll {
-    /// The namespace, or `None` for all.
+    /// The namespace that the watch covers, or `None` for all namespaces.
     scope: Option<String>,
     namespaces: BTreeMap<String, Namespace>,
     /// The accounts received so far from a paginated list request that is still in progress.
@@ -75,8 +76,9 @@ impl Roll {
         namespace.deleted_ms = now_ms;
     }
 
-    /// Updates the brokers' lists for the namespaces in this scope. Does nothing until the accounts
-    /// have been listed once.
+    /// Updates `lists`, the service account lists to send to the brokers, for the namespaces that
+    /// this watch covers. Does nothing until the first full listing of the accounts from Kubernetes
+    /// has finished.
     pub(super) fn update(&self, lists: &mut BTreeMap<String, ServiceAccounts>, now_ms: i64) {
         let Some(listed_ms) = self.listed_ms else {
             return;
@@ -96,14 +98,16 @@ impl Roll {
         }
     }
 
-    /// Forgets deleted namespaces that did not fit into the document sent to the brokers.
+    /// Forgets each namespace that has no accounts left and is missing from `sent`. `sent` holds
+    /// the account lists that were sent to the brokers. It lacks the namespaces that did not fit
+    /// into the size limit.
     pub(super) fn prune(&mut self, sent: &BTreeMap<String, ServiceAccounts>) {
         self.namespaces
             .retain(|name, namespace| !namespace.uids.is_empty() || sent.contains_key(name));
     }
 }
 
-/// Returns the size of a document.
+/// Returns the size of `document` as JSON, in bytes.
 pub(super) fn size(document: &AccountKeys) -> usize {
     json!(document).to_string().len()
 }

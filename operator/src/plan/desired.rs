@@ -13,8 +13,8 @@ use std::fmt;
 /// number of brokers.
 const USUAL_REPLICATION_FACTOR: u32 = 3;
 
-/// A spec in the brokers' terms. If `replication_factor` or `min_isr` is `None`, the brokers choose
-/// it.
+/// The desired settings of a topic, converted from a `Topic` object's spec to the form that the
+/// brokers use. If `replication_factor` or `min_isr` is `None`, the brokers choose it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
     /// Number of partitions.
@@ -33,7 +33,8 @@ pub struct Desired {
     pub compression: Option<Compression>,
     /// Whether only the newest record of each key is kept.
     pub compact: bool,
-    /// Whether a replica that lacks records may lead.
+    /// Whether a replica that is not in sync, and may therefore lack committed records, can become
+    /// leader.
     pub unclean_election: bool,
     /// How keys select partitions. `None` keeps the topic's current partitioner.
     pub partitioner: Option<Partitioner>,
@@ -71,8 +72,8 @@ pub fn listed(differences: &[Difference]) -> String {
         .join(", ")
 }
 
-/// Returns the topic options to send when creating a topic, or when changing it to correct
-/// `differences`.
+/// Returns the partitioner and deduplication window to send to the brokers, either when creating a
+/// topic or when changing it to correct `differences`.
 pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicPatch {
     let partitioner = spec.partitioner.map(|partitioner| match partitioner {
         crd::Partitioner::Crc32c => Partitioner::Crc32c,
@@ -275,7 +276,8 @@ impl Desired {
         })
     }
 
-    /// Returns the request that corrects the differences and stores the owner.
+    /// Returns the request that corrects `differences` in the topic's settings. The request also
+    /// records `owner`, the Kubernetes object that manages the topic.
     pub fn alteration(&self, differences: &[Difference], owner: Value) -> TopicPatch {
         let differs = |field: &str| {
             differences

@@ -131,7 +131,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Converts a failed request to the outcome of the pass.
+    /// Converts the error of a failed request to the brokers into the outcome of this
+    /// reconciliation pass.
     fn refused(&self, error: &CallError) -> Found {
         info!(topic = %self.me, %error, "brokers did not apply a change");
         let Some(problem) = error.problem() else {

@@ -36,7 +36,7 @@ pub struct Coordinated {
     groups: Option<Box<Groups>>,
 }
 
-/// A group-related input to a process.
+/// An input to a simulated broker process that concerns its group coordinator.
 #[derive(Debug)]
 pub(crate) enum GroupInput {
     /// A client's request.
@@ -66,9 +66,10 @@ enum Purpose {
     /// The first append of a new coordinator. The coordinator loads the groups from the log only
     /// after this append has been committed.
     Barrier,
-    /// An append of records. `snapshot` is to be appended after them.
+    /// An append of records to the coordinator's log. If the append succeeds and `snapshot` is not
+    /// empty, that snapshot of the groups' state is appended next.
     Records { snapshot: Vec<Record> },
-    /// An append of a snapshot.
+    /// An append of a snapshot of the groups' state to the coordinator's log.
     Snapshot,
     /// A request to confirm that the coordinator's broker still leads the partition.
     Proof,
@@ -96,7 +97,8 @@ impl World {
     /// members that consume the topic `orders`.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, or V1 if the topic could not be created.
+    /// Returns [`super::world::Stop`] if an invariant is violated. If the topic cannot be created
+    /// in time, that counts as a failure of the cluster to recover (V1).
     pub fn begin_groups(&mut self) -> Flow {
         self.coordinators.topic = Some(self.create_topic(TOPIC, 1, 3, 2)?);
         Ok(())
@@ -319,8 +321,8 @@ impl World {
     /// append did not come from a coordinator.
     ///
     /// # Errors
-    /// The coordinator may now respond to group members. Returns any invariant that those responses
-    /// break.
+    /// Completing the append can make the coordinator respond to group members. Fails if one of
+    /// those responses violates an invariant.
     pub(crate) fn groups_appended(
         &mut self,
         id: BrokerId,
@@ -347,7 +349,8 @@ impl World {
     /// confirm its leadership.
     ///
     /// # Errors
-    /// The same as for an append.
+    /// The confirmation can make the coordinator respond to group members. Fails if one of those
+    /// responses violates an invariant.
     pub(crate) fn groups_confirmed(
         &mut self,
         id: BrokerId,
@@ -366,8 +369,9 @@ impl World {
         Ok(ours)
     }
 
-    /// Resumes a coordinator after its append or its leadership confirmation has ended. `at` is
-    /// `None` if the outcome is unknown.
+    /// Resumes a coordinator after its append or its leadership confirmation has ended. `at` is the
+    /// offset of the append, or 0 for a successful confirmation. It is `None` if the operation
+    /// failed or its outcome is unknown.
     fn ended(&mut self, id: BrokerId, ticket: Ticket, at: Option<Offset>) -> Checked {
         let Some(waits) = self.coordinators.under_way.remove(&ticket.0) else {
             return Ok(());

@@ -31,7 +31,7 @@ pub(crate) const TICK_MS: u64 = 250;
 /// record is redelivered only after the 30-second acknowledgement timeout.
 const FINISH_MS: u64 = 600_000;
 
-/// The request that a worker waits for.
+/// The kind of request for which a worker awaits a response.
 #[derive(Debug)]
 enum Asked {
     /// A request for new records (a take). The set contains the records that were already finished
@@ -106,7 +106,8 @@ impl Workers {
 }
 
 impl World {
-    /// Publishes `records` records, with a few distinct keys.
+    /// Sets up the workers' simulated topic with `records` records. Most records get one of a few
+    /// keys, and the rest have no key. Also allows workers to fail.
     pub(crate) fn begin_work(&mut self, records: usize) {
         self.workers.fallible = true;
         self.workers.keys = (0..records)
@@ -167,7 +168,9 @@ impl World {
     /// Handles a coordinator's response, if it is for a worker.
     ///
     /// # Errors
-    /// W1 or W2.
+    /// Fails if the response delivers a record that was already finished or dead-lettered (W1).
+    /// Also fails if it delivers a record while an earlier record with the same key is unfinished
+    /// (W2).
     pub(crate) fn worker_answered(
         &mut self,
         ticket: Ticket,
@@ -281,7 +284,8 @@ impl World {
     /// Runs the workers, without further failures, until every record is finished or dead-lettered.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, V1 if it takes too long.
+    /// Returns [`super::world::Stop`] if an invariant is violated. If records are still unfinished
+    /// after `FINISH_MS`, that counts as a failure of the cluster to recover (V1).
     pub(crate) fn finish_work(&mut self) -> Flow {
         self.workers.fallible = false;
         let done = self.run_until(FINISH_MS, |world| {

@@ -47,7 +47,8 @@ impl<'a> Query<'a> {
         (records, bytes.unwrap_or(POLL_BYTES_MAX).min(POLL_BYTES_MAX))
     }
 
-    /// Returns every name with its value, as given.
+    /// Returns the name and value of every parameter in request order, including repeated and empty
+    /// parameters.
     pub(crate) fn given(&self) -> impl Iterator<Item = (&str, &str)> {
         self.pairs
             .iter()
@@ -80,7 +81,8 @@ impl<'a> Query<'a> {
         self.text(name).unwrap_or_default()
     }
 
-    /// Returns a parameter, validated by its type's checked constructor.
+    /// Converts the parameter `name` to a `T`. Returns `None` if the parameter is missing or
+    /// invalid, and records a validation error if it is invalid.
     pub(crate) fn checked<T>(&mut self, name: &str) -> Option<T>
     where
         T: for<'t> TryFrom<&'t str, Error = pubsub_core::ids::InvalidName>,
@@ -94,7 +96,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns a whole number within `least..=most`.
+    /// Parses the parameter `name` as a whole number within `least..=most`. Returns `None` if the
+    /// parameter is missing or invalid, and records a validation error if it is invalid.
     pub(crate) fn number<T>(&mut self, name: &str, least: T, most: T) -> Option<T>
     where
         T: FromStr + PartialOrd + std::fmt::Display + Copy,
@@ -136,8 +139,9 @@ impl<'a> Query<'a> {
         chosen.map(|(_, value)| *value)
     }
 
-    /// Returns `true` for `true`, `1`, `yes` or `on`, `false` for their opposites or when it is
-    /// missing.
+    /// Parses the parameter `name` as a boolean. `true`, `1`, `yes` and `on` mean true. `false`,
+    /// `0`, `no` and `off` mean false, and so does a missing parameter. Any other value records a
+    /// validation error.
     pub(crate) fn flag(&mut self, name: &str) -> bool {
         let Some(text) = self.text(name) else {
             return false;
@@ -152,7 +156,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns where to start reading; the earliest record if the parameter is missing.
+    /// Parses the parameter `name` as the position at which to start reading. The default is the
+    /// earliest record. Records a validation error if the value is invalid.
     pub(crate) fn start(&mut self, name: &str) -> Start {
         parse_start(self.text(name).unwrap_or("earliest")).unwrap_or_else(|msg| {
             self.fault("value_error", name, msg);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The topics of a file.
+/// The topics that a file declares.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
     pub(super) topics: Vec<TopicCreation>,

@@ -12,7 +12,8 @@ pub type Members = Vec<(BrokerId, Option<String>)>;
 /// The cluster's current or last rebalance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancing {
-    /// Whether the cluster was created with `PUBSUB_BALANCE=auto`.
+    /// Whether the cluster was created with `PUBSUB_BALANCE=auto`. In such a cluster, a controller
+    /// that runs with this setting starts rebalances automatically.
     pub automatic: bool,
     /// Whether the rebalance is running, or how it ended.
     pub state: RebalanceState,
@@ -52,8 +53,9 @@ pub enum RebalanceState {
 }
 
 impl Image {
-    /// Enables automatic balancing in a new cluster. Older versions would drop this setting, so
-    /// they cannot join the cluster.
+    /// Enables automatic balancing in a new cluster. Brokers of older versions would drop this
+    /// setting from the image. This function therefore also raises the feature level, so that such
+    /// brokers cannot join the cluster.
     #[must_use]
     pub fn with_balancing(self) -> Self {
         let balancing = Balancing {

@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct BrokerEntry {
     /// The id of the broker's volume.
     pub storage_id: StorageId,
-    /// Persisted count of process starts on that volume.
+    /// The number of times that a broker process has started on the broker's volume. The count is
+    /// stored on disk.
     pub boot: u64,
     /// The id of the broker's process.
     pub run_id: RunId,
-    /// Version of the image that registered this process.
+    /// The version of the image in which this broker process was registered.
     pub broker_epoch: BrokerEpoch,
     /// The base URL of the broker's client listener.
     pub api_base: String,
@@ -28,8 +29,8 @@ pub struct BrokerEntry {
     pub sealed: Option<bool>,
     /// Whether the broker may be given leaderships and replicas.
     pub state: BrokerState,
-    /// Whether the broker is being drained. Unless it is fenced, its state is then
-    /// [`BrokerState::Draining`], even after a restart.
+    /// Whether the broker is being drained. While this is true, the broker's state is either fenced
+    /// or [`BrokerState::Draining`], even after a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Whether the broker's volume was found to be restored from an older copy. Such a volume may
@@ -38,8 +39,9 @@ pub struct BrokerEntry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
     /// Whether the broker has been restarted without being upgraded: every process that has run on
-    /// its volume supported the same feature levels. Controllers of older releases drop this field.
-    /// The only effect of that is that the cluster's feature level is raised later.
+    /// its volume supported the same feature levels. Such a broker has no upgrade to roll back, so
+    /// the cluster may raise its feature level sooner. Controllers of older releases drop this
+    /// field, which only delays raising the level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }
@@ -73,7 +75,7 @@ pub enum BrokerState {
     /// The broker has timed out, or has just registered and its metadata is not up to date yet. It
     /// leads no partition and joins no ISR.
     Fenced,
-    /// Alive and up to date.
+    /// The broker is alive, and its copy of the cluster metadata is up to date.
     Active,
     /// Alive, but being drained. The broker gets no new leaderships or replicas.
     Draining,

@@ -1,5 +1,5 @@
-//! Deserializes maps with broker ids as keys inside tagged enums, where serde passes map keys as
-//! strings.
+//! Deserializes maps whose keys are broker ids, and accepts each id as either a number or a string.
+//! This is needed because serde passes map keys as strings when the map is inside a tagged enum.
 
 use crate::ids::BrokerId;
 use serde::de::{self, Deserialize, Deserializer, Visitor};

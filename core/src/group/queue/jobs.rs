@@ -1,4 +1,5 @@
-//! Listing and retrying a queue's open jobs, for administrators.
+//! Lets administrators list and retry a work queue's open jobs. A job is open if it has been
+//! delivered and is not finished.
 
 use super::{Queue, State};
 use crate::Mono;
@@ -8,7 +9,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 impl Queue {
-    /// Stores why an open job has failed.
+    /// Stores the reason why the job at `offset` failed. Does nothing unless the job is open, which
+    /// means delivered and not finished.
     pub(super) fn note_error(&mut self, offset: Offset, text: &str) {
         let Some(open) = self.open.get_mut(&offset) else {
             return;
@@ -23,7 +25,8 @@ impl Queue {
         self.new_errors.insert(offset);
     }
 
-    /// Iterates over the open jobs after an offset, optionally only those in one state.
+    /// Iterates over the open (delivered but unfinished) jobs whose offsets are above `after`. If
+    /// `wanted` is given, returns only the jobs in that state.
     pub(in crate::group) fn jobs(
         &self,
         now: Mono,
@@ -54,7 +57,7 @@ impl Queue {
             })
     }
 
-    /// Returns the offsets of all open jobs.
+    /// Returns the offsets of all jobs that have been delivered and are not finished.
     pub(in crate::group) fn open_offsets(&self) -> Vec<Offset> {
         self.open.keys().copied().collect()
     }

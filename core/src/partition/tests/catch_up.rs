@@ -127,8 +127,9 @@ fn a_follower_catches_up_although_publishers_use_most_of_its_link() {
             world.publish(1, batch.clone(), Acks::Leader);
         }
     });
-    // The publishes use three fifths of the link's bandwidth. Only two fifths remain for the
-    // backlog, so allow 5/2 times as long for the catch-up.
+    // Allow the catch-up six times its full-speed duration, because it is throttled. The publishes
+    // use three fifths of the link's bandwidth, which leaves two fifths for the backlog. Therefore
+    // multiply that limit by 5/2.
     assert!(took < 6 * FULL_SPEED_MS * 5 / 2, "{took} ms");
 }
 

@@ -49,9 +49,10 @@ impl Log {
             return Verdict::Refused(ProducerFenced { epoch });
         }
 
-        // Check that the batch does not belong to a transaction that has already ended. The last
-        // marker stores the number of the transaction that it ended in its sequence field. Only the
-        // first batch of a transaction has to carry a transaction number.
+        // Check that the batch does not belong to a transaction that has already ended. The
+        // producer's last marker identifies the most recently ended transaction: the marker's
+        // sequence field holds that transaction's number. Only the first batch of a transaction has
+        // to carry a transaction number.
         let has_not_ended = |number: TransactionNumber| {
             last_marker
                 .is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))

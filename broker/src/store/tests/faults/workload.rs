@@ -1,14 +1,16 @@
-//! The workloads of the traced process, and the expected state of the store after each step.
+//! The workloads that a child process runs while the fault tests record its file operations, and
+//! the expected state of the store after each step.
 
 use super::super::migration::old_volume;
 use super::super::*;
 
-/// The replicas and their batches.
+/// The contents of a store: each partition's replica state and batches.
 pub(super) type State = BTreeMap<TopicPartition, (StoredReplica, Vec<Batch>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
-    /// Creates a volume, and uses every kind of commit and rewrite.
+    /// Creates a volume, commits writes to it in every way that the store supports, and causes
+    /// every kind of rewrite of stored batches.
     Commits,
     Reencryption,
     Migration,
@@ -132,15 +134,16 @@ fn commits(plan: &mut Plan) {
         ..append(A, 0, vec![produced(3, 1, 1)])
     }]);
     plan.push(Step::Drain(true));
-    // Two commits that bypass the head. The first goes into a new segment. The second goes into a
-    // segment that already has acknowledged batches, and also moves a batch out of the head.
+    // The first and third of these commits are large enough to bypass the head. The first goes into
+    // a new segment. The second is small and goes into the head. The third goes into a segment that
+    // already has acknowledged batches, and also moves the small batch out of the head.
     plan.write([append(A, 0, larges(4..20, 500))]);
     plan.write([append(A, 0, vec![produced(20, 2, 1)])]);
     plan.write([
         append(A, 0, larges(22..24, 9_000)),
         append(B, 0, vec![batch(2, 2, 1)]),
     ]);
-    // A truncation inside an extent.
+    // Truncate the log in the middle of an extent (a range of consecutive batches in one segment).
     plan.write([ReplicaWrite {
         truncate_to: Some(18),
         ..starts(2, 18, append(A, 0, vec![produced(18, 2, 2)]))
