@@ -85,8 +85,8 @@ const HEAD_BYTES: usize = 9;
 /// `:status: 200`, as an index into HPACK's static table.
 const STATUS_200: u8 = 0x88;
 
-/// An HTTP/2 client that opens a new stream for each request. Bodies are far smaller than any
-/// flow-control window.
+/// An HTTP/2 client that opens a new stream for each request. It does not track flow control,
+/// because its request bodies are far smaller than any flow-control window.
 pub(crate) struct Http2 {
     first: Vec<u8>,
     next: Vec<u8>,

@@ -30,7 +30,7 @@ impl Admin {
         self.transport.json(request.patience(TIMEOUT)).await
     }
 
-    /// Returns the number of a topic's pending records.
+    /// Returns the number of a topic's delayed records that are still waiting to be delivered.
     ///
     /// # Errors
     /// See [`Admin::list_delayed`].

@@ -8,8 +8,9 @@ use pubsub_api::wire::transactions::{
 use reqwest::Method;
 
 impl Admin {
-    /// Returns the incomplete and the hanging transactions. If `topic` is set, returns only those
-    /// that write to it.
+    /// Returns the incomplete transactions and the hanging transactions. A transaction hangs if it
+    /// is open in a partition but no coordinator knows it, so that no timeout ends it. If `topic`
+    /// is set, returns only the transactions that write to that topic.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`].

@@ -114,7 +114,7 @@ impl Answer {
     /// Parses the body as JSON.
     ///
     /// # Errors
-    /// [`CallError::Malformed`].
+    /// [`CallError::Malformed`] if the body is not valid JSON for the type `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
         serde_json::from_slice(&self.body).map_err(|source| CallError::Malformed {
             broker: self.broker.clone(),
@@ -160,7 +160,7 @@ pub enum CallError {
     /// The request was applied, but this client cannot parse the broker's response.
     #[error("the response from {broker} is malformed: {reason}")]
     Malformed {
-        /// The address of the broker.
+        /// The address of the broker that sent the response.
         broker: String,
         /// What is wrong with the response.
         reason: String,
@@ -185,7 +185,7 @@ impl CallError {
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// See [`InvalidBroker`].
+    /// A broker address is invalid, or no address was given. [`InvalidBroker`] has the details.
     #[error(transparent)]
     Broker(#[from] InvalidBroker),
     /// A CA certificate can't be read, or the HTTP client can't be set up.
@@ -417,9 +417,9 @@ impl Transport {
         let mut tries = 0_u32;
         let mut unknown_tries = 0_u32;
         let mut round = 0_usize;
-        // Holds the most recent rejection that applies only to the broker that returned it, so that
-        // another broker might still accept the request. If the retries run out, this rejection is
-        // returned to the caller.
+        // Some rejections apply only to the broker that returned them, so the request is retried at
+        // another broker. `refusal` holds the most recent such rejection. If the retries run out,
+        // that rejection is returned to the caller.
         let mut refusal = None;
         let mut last = String::new();
         loop {

@@ -43,9 +43,9 @@ use uuid::Uuid;
 const PAUSE_MS: u64 = 100;
 /// The maximum backoff between delivery attempts, in milliseconds.
 const PAUSE_MS_MAX: u64 = 30_000;
-/// A change of the difference between the wall clock and the monotonic clock is ignored as a
-/// measurement error if it is at most this many milliseconds. Applying such small changes would
-/// reorder records that are due at the same time.
+/// The maximum measurement error, in milliseconds, of the offset between the wall clock and the
+/// monotonic clock. If the measured offset changes by no more than this, the change is ignored.
+/// Applying such small changes would reorder records that are due at the same time.
 const CLOCK_NOISE_MS: u64 = 250;
 
 /// Returns the partition of the internal topic that stores the delayed records for the destination
@@ -60,7 +60,8 @@ pub fn partition_of(to: TopicPartition) -> u32 {
 /// How an [`Action::Deliver`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The records are published or dropped, and logged as done.
+    /// The records were published, or were dropped because their topic has been deleted. In both
+    /// cases they are now logged as done.
     Done,
     /// Some of the records may have been published. The delivery must be repeated.
     Failed,
@@ -80,8 +81,8 @@ pub enum Outcome {
 ///   replays the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Publish [`delivery::batches`] of these records, log them as done, and call
-    /// [`Delays::finish`].
+    /// Publish the batches that [`delivery::batches`] builds from the claim's delayed records. Then
+    /// log those records as done, and call [`Delays::finish`].
     Deliver(Claim),
     /// Append [`records::intents`] for these claims to the log. Each intent record announces which
     /// delayed records are about to be delivered.
@@ -116,14 +117,15 @@ struct Lane {
     /// The parameters of the newest delivery to this partition, as logged in its intent record.
     /// `None` if a new intent must be logged before the next delivery.
     intent: Option<Intent>,
-    /// Failures since the last success.
+    /// The number of failed deliveries to this partition since the last successful one.
     failures: u32,
     /// The earliest time of the next delivery, also indexed in [`Delays::turns`]. `None` while a
     /// delivery is in flight.
     turn: Option<Mono>,
 }
 
-/// The state of one partition of the internal topic.
+/// The state machine for one partition of `__later`, the internal topic that stores delayed
+/// records.
 #[derive(Debug, Default)]
 pub struct Delays {
     pending: Pending,
@@ -201,7 +203,10 @@ impl Delays {
         }
     }
 
-    /// Returns the wall-clock time, without the jitter that comes from reading two clocks.
+    /// Returns the wall-clock time in milliseconds, computed as the monotonic time `now` plus a
+    /// stored offset. The two clocks are not read at the same instant, so their measured difference
+    /// jitters. The stored offset is therefore updated only if the difference changes by more than
+    /// `CLOCK_NOISE_MS`.
     fn steady_wall(&mut self, now: Mono, wall_ms: i64) -> i64 {
         let measured = wall_ms.saturating_sub_unsigned(now);
         let known = self
@@ -402,8 +407,9 @@ impl Delays {
     /// would evict client producers from the partition's producer table.
     ///
     /// Each delivery gets a new producer epoch instead of the next sequence number, for two
-    /// reasons. Epochs need not be consecutive. The partition also rejects a late batch from a
-    /// deposed leader, because that batch has an older epoch.
+    /// reasons. First, the destination partition accepts gaps between epochs, but not between
+    /// sequence numbers. Second, the destination rejects a late batch from a deposed leader,
+    /// because that batch has an older epoch.
     fn next_intent(&mut self, to: TopicPartition, layout: Option<(u32, Partitioner)>) -> Intent {
         let number = self.numbers.entry(to).or_default();
         let epoch = u16::try_from(*number & u64::from(u16::MAX)).expect("16 bits");
@@ -433,9 +439,10 @@ impl Delays {
         for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
-            // Do not move a claimed record while its delivery is in flight, or while its intent is
-            // waiting to be replaced after the producer was fenced. A record that is moved without
-            // an intent would count as unclaimed, and could then be cancelled.
+            // A record is claimed if an intent lists it for delivery, and a claimed record must not
+            // be cancelled. Do not move such a record while its delivery is in flight. Also do not
+            // move it while its destination has no intent, which happens after the producer was
+            // fenced. The moved copy would then count as unclaimed, and could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
             if is_busy
                 || named.contains(&offset)
@@ -463,9 +470,13 @@ impl Due {
     }
 }
 
-/// Converts a remaining wait of `left_ms`, measured with the wall clock, into a due time on the
-/// monotonic clock. The wait is capped so that a wrong wall clock cannot extend a delay. One
-/// millisecond is added, because the clocks truncate fractions of a millisecond.
+/// Returns the due time of a delayed record on the monotonic clock. `left_ms` is the remaining wait
+/// according to the wall clock. `inherited` is true if the record was written before this state
+/// machine was created.
+///
+/// A new record with a relative delay waits for its full delay. Any other record waits for
+/// `left_ms`, which is capped to limit the effect of a wrong wall clock. One millisecond is added,
+/// because the clocks truncate fractions of a millisecond.
 fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let left_ms = match (

@@ -1,9 +1,10 @@
 //! Decides which namespaces the operator serves, and which tenant each name on the brokers belongs
 //! to. This module does no IO.
 //!
-//! A topic's prefix, not its stored owner, determines its tenant. Members of a tenant can write any
-//! owner into the tenant's topics through the API. So if a topic has one tenant's prefix, an owner
-//! in another namespace cannot be trusted.
+//! The prefix of a topic's name determines the topic's tenant. A topic also stores an owner, which
+//! names the Kubernetes object that manages it, but the owner does not determine the tenant.
+//! Members of a tenant can set any owner on the tenant's topics through the API. So if a topic has
+//! one tenant's prefix, an owner in another namespace cannot be trusted.
 
 use crate::config::Watched;
 use pubsub_core::access::source_topic;
@@ -115,7 +116,8 @@ pub fn prefixed(prefix: &str, name: &str) -> String {
     }
 }
 
-/// Returns the message for [`NOT_A_TENANT`].
+/// Returns the status message for a resource whose namespace is not a tenant. It accompanies the
+/// status reason [`NOT_A_TENANT`].
 pub fn not_a_tenant(namespace: &str) -> String {
     format!(
         "namespace {namespace} is not a tenant, so this resource is ignored, and deleting it deletes no records; an administrator \
@@ -123,7 +125,8 @@ pub fn not_a_tenant(namespace: &str) -> String {
     )
 }
 
-/// Returns the message for [`TENANT_NOT_READY`].
+/// Returns the status message for a resource whose tenant the brokers have not accepted yet. It
+/// accompanies the status reason [`TENANT_NOT_READY`].
 pub fn tenant_not_ready(namespace: &str) -> String {
     format!(
         "the brokers have not accepted Tenant {namespace} yet; `kubectl describe tenantusage` shows why"

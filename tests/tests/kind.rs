@@ -43,7 +43,7 @@ const OTHER_NAMESPACE: &str = "pubsub-left";
 /// again after a test has uninstalled it.
 static RELEASE: Mutex<Option<Arc<Release>>> = Mutex::const_new(None);
 
-/// Exclusive access to the shared release.
+/// Exclusive access to the Helm release that the tests share.
 struct Held<'a> {
     _place: MutexGuard<'a, Option<Arc<Release>>>,
     release: Arc<Release>,

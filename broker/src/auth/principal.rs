@@ -11,8 +11,9 @@ use std::time::Duration;
 const SESSION_TICKET_BYTES_MAX: usize = 3_900;
 
 impl Principal {
-    /// Returns the caller's identity and rights, or `None` if this principal's token is not
-    /// checked.
+    /// Returns the caller's identity and rights, or the reason why the caller is denied. Returns
+    /// `None` for a principal whose token is not checked, such as the system, or any client while
+    /// authentication is off.
     pub(crate) fn rights(&self) -> Option<Result<(Identity, Arc<Rights>), Denied>> {
         let Self::Somebody { access, known, .. } = self else {
             return None;
@@ -35,8 +36,9 @@ impl Principal {
         }
     }
 
-    /// Returns the caller's identity in the form that is stored as part of a setting. For an OIDC
-    /// user, the result omits the groups that currently give the user no rights.
+    /// Returns the caller's identity in a form that can be stored, for example in a queue's
+    /// dead-letter settings. For an OIDC user, the result omits the user's OIDC groups that
+    /// currently give the user no rights.
     pub(crate) fn to_store(&self) -> Option<Identity> {
         let Self::Somebody {
             access,
@@ -49,8 +51,9 @@ impl Principal {
         Some(access.rights(identity).without_unused_groups(identity))
     }
 
-    /// Returns the caller's actual rights, or `None` if the caller has no valid token. The result
-    /// is the same in `warn` mode, in which the other checks allow every request.
+    /// Returns the caller's actual rights, or `None` if the caller has no valid token. In `warn`
+    /// mode, authorization checks allow every request, but this method still returns only the
+    /// rights that were granted.
     fn held(&self) -> Option<Arc<Rights>> {
         let Self::Somebody { access, known, .. } = self else {
             return None;
@@ -234,12 +237,12 @@ impl Principal {
         })
     }
 
-    /// Returns whether a topic is included in lists for this principal.
+    /// Returns whether this principal may see `topic` in a listing of topics.
     pub(crate) fn sees(&self, topic: &str) -> bool {
         self.lists(|rights| rights.sees(topic))
     }
 
-    /// Returns whether a group is included in lists for this principal.
+    /// Returns whether this principal may see `group` in a listing of groups.
     pub(crate) fn monitors_group(&self, group: &str) -> bool {
         self.lists(|rights| rights.monitors(What::Group(group)))
     }
@@ -265,8 +268,9 @@ impl Principal {
         self.lists(|rights| rights.allow(action, what).is_some())
     }
 
-    /// Evaluates `shown` on the principal's rights. Unlike [`Principal::check`], this logs nothing,
-    /// because omitting an entry from a list is not a denial.
+    /// Returns whether the principal may see an entry of a listing, by calling `shown` with the
+    /// principal's rights. Unlike [`Principal::check`], this logs nothing, because omitting an
+    /// entry from a listing is not a denial.
     fn lists(&self, shown: impl Fn(&Rights) -> bool) -> bool {
         match self {
             Self::Somebody { access, known, .. } => {

@@ -201,7 +201,8 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// Returns whether the next client would be refused.
+/// Returns whether client connections have used up their budget of file descriptors, so that the
+/// next client would be refused.
 pub(crate) fn is_at_limit() -> bool {
     BUDGET.clients.available_permits() == 0
 }

@@ -253,7 +253,9 @@ async fn append(broker: &Broker, request: AppendRequest) -> Result<Appended, App
         let result = broker
             .append(partition, batch.clone(), acks, expected_offset, left)
             .await;
-        // A broker that is stopping will not become the leader.
+        // After `NotLeader`, wait briefly for a newer image that makes this broker the leader, and
+        // retry. Skip the wait if this broker is stopping, because it will then not become the
+        // leader.
         if !matches!(result, Err(AppendError::NotLeader { .. })) || broker.is_stopping() {
             return result;
         }

@@ -43,9 +43,10 @@ struct SearchScope<'a> {
 }
 
 impl Service {
-    /// Claims an idempotency key, and returns the claim to attach to the request's batches. The
-    /// callback `describe` must add the request's contents to the fingerprint that identifies the
-    /// request.
+    /// Searches for an earlier use of an idempotency key, and returns the `Claim` to attach to the
+    /// request's batches. The claim holds the key's hash and the request's fingerprint, which let a
+    /// partition's leader recognize a duplicate. The callback `describe` must add the request's
+    /// contents to that fingerprint.
     ///
     /// # Errors
     /// Nothing is published in any of these cases:

@@ -47,8 +47,9 @@ pub(super) struct LogKeeper {
 }
 
 impl LogKeeper {
-    /// The thresholds for `pubsub.sqlite`: `move_at` is 8 MiB and `reset_at` is 16 MiB. The
-    /// write-ahead log may exceed them by the size of one transaction.
+    /// Creates the `LogKeeper` for `pubsub.sqlite`. With that file's pages of 8 KiB, `move_at` is
+    /// about 8 MiB and `reset_at` is about 16 MiB. The write-ahead log may exceed these thresholds
+    /// by the size of one transaction.
     pub(super) const fn of_records() -> Self {
         Self {
             move_at: 1_000,
@@ -84,7 +85,7 @@ impl LogKeeper {
                 .is_none_or(|then| now >= then + EARLY_PAUSE)
     }
 
-    /// Must be called after every commit.
+    /// Checkpoints the write-ahead log if a checkpoint is due. Must be called after every commit.
     ///
     /// # Errors
     /// An SQLite error, after which the process must exit. A full disk and busy readers are not
@@ -134,8 +135,8 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
     Ok(whole)
 }
 
-/// Sets whether SQLite leaves the log untouched when the connection is closed. Otherwise SQLite
-/// checkpoints and deletes the log on close, even after a failed sync.
+/// If `keep` is true, SQLite leaves the write-ahead log untouched when the connection is closed. If
+/// it is false, SQLite checkpoints and deletes the log on close, even after a failed sync.
 pub(super) fn keep_log_on_close(connection: &Connection, keep: bool) -> rusqlite::Result<()> {
     connection
         .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, keep)

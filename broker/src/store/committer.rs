@@ -38,12 +38,13 @@ pub(super) struct Committer {
     pub(super) dead: Vec<DeadRow>,
     /// The replicas whose row in the table `part` may be out of date.
     pub(super) unsaved: BTreeSet<TopicPartition>,
-    /// The replicas whose log start has advanced, so that the catalog may still have extents of
-    /// deleted records.
+    /// The replicas whose log start has advanced. The catalog may still have extents (entries that
+    /// locate batches in a segment) for the deleted records of these replicas.
     pub(super) trimmed: BTreeSet<TopicPartition>,
     /// When the head was last flushed.
     pub(super) flushed: Option<Instant>,
-    /// The duration of the fastest recent commit, which is mostly its sync.
+    /// An estimate of how long a disk sync takes. It is the duration of the fastest recent commit,
+    /// because such a commit spends most of its time syncing.
     pub(super) sync_time: Duration,
     commits: u64,
 }
@@ -155,8 +156,8 @@ impl Committer {
         self.head = head;
     }
 
-    /// Applies committed changes to the logs in memory, where readers see them. `None` deletes a
-    /// log.
+    /// Applies committed changes to the logs in memory, where readers see them. If a partition's
+    /// change is `None`, its log is deleted.
     fn apply_changes(&mut self, changes: Vec<(TopicPartition, Option<Change>)>) {
         let mut logs = self.shared.logs_mut();
 
@@ -240,9 +241,11 @@ impl Committer {
 /// Shares the `Committer` between the writer thread and the rewriter thread, using a fair lock.
 /// Also holds the state that both threads access without that lock.
 pub(super) struct Turns {
-    /// `None` after a failure, so that nothing more is committed.
+    /// The committer. It is `None` after a fatal error or after `stop`, so that nothing more is
+    /// committed.
     committer: Mutex<Option<Committer>>,
-    /// The combined size of both head tables.
+    /// The combined size in bytes of the head's two tables. One table receives new batches while
+    /// the other is flushed to segments.
     pub(super) head_bytes: AtomicU64,
     /// Whether the head cannot be flushed now, in which case waiting for a flush is pointless.
     pub(super) is_flush_blocked: AtomicBool,

@@ -22,12 +22,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The state that startup reads from disk to initialize the `Committer`. Each field is documented
-/// at the `Committer` field of the same name.
+/// The state that startup reads from disk to initialize the `Committer`. Except for `digest`, each
+/// field is documented at the `Committer` field of the same name.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) head: Head,
-    /// The expected digest of all tables other than the head.
+    /// The digest (XOR of all row hashes) that the last commit stored for the tables other than the
+    /// head. Startup recomputes the digest and compares it with this value.
     pub(super) digest: i64,
     pub(super) next_part: i64,
     pub(super) dead: Vec<DeadRow>,
@@ -39,15 +40,17 @@ pub(super) struct Found {
 /// batches. `visit` is called with each batch in the head, and may drop its data.
 ///
 /// # Errors
-/// [`StoreError::Misfit`] naming a replica, or an SQLite error.
+/// [`StoreError::Misfit`] if a replica's stored log is inconsistent, for example because it has a
+/// gap. Other corruption and failed reads are returned as SQLite errors.
 pub(super) fn load_verified(
     sql: &Connection,
     visit: impl FnMut(TopicPartition, &mut Row),
 ) -> Result<(Logs, Found), StoreError> {
     let sql = sql.unchecked_transaction()?;
     digest::verify_pages(&sql)?;
-    // Check the constraint on `volume.one` explicitly, because SQLite's integrity check ignores it
-    // on a read-only connection.
+    // The table `volume` has a constraint that its key column `one` equals 1. Check that
+    // explicitly, because SQLite's integrity check ignores the constraint on a read-only
+    // connection.
     if sql.query_row(
         "SELECT EXISTS(SELECT 1 FROM volume WHERE one != 1)",
         [],
@@ -118,7 +121,8 @@ fn load(
     Ok((logs, found))
 }
 
-/// Loads what is needed to read a volume without a broker.
+/// Loads the logs, segment locations and encryption keys of a volume, so that its records can be
+/// read without starting a broker, for example to inspect or downgrade the volume.
 pub(super) fn for_reading(
     paths: Paths,
     sql: &Connection,
@@ -204,10 +208,11 @@ fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(
 }
 
 /// Checks that the segment files match the catalog, and rolls back interrupted appends. Deletes no
-/// segment. The extents of a segment that is missing or too short are left to be repaired.
+/// segment. A segment that is missing, too short or corrupt is marked as suspect, so that its
+/// batches can be repaired later.
 ///
 /// # Errors
-/// [`OpenError::OtherTimes`] for a file that the catalog does not know.
+/// [`OpenError::OtherTimes`] if there is a segment file that the catalog does not list.
 pub(super) fn check_segments(
     shared: &Shared,
     sql: &Connection,

@@ -50,7 +50,8 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Returns the rows of a replica, in the order of the log.
+/// Returns the transactional batches and markers that are stored in the table `transaction_batch`
+/// for the replica with the id `part`, in offset order.
 pub(super) fn stored(sql: &Connection, part: i64) -> rusqlite::Result<Vec<TransactionBatch>> {
     let mut statement = sql.prepare_cached(
         "SELECT base_offset, end_offset, pid, pepoch, kind FROM transaction_batch WHERE part = ?1 ORDER BY base_offset",

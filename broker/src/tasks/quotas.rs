@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Exchanges usage with the other brokers while there are tenants, until cancelled.
+/// Periodically exchanges the tenants' quota usage with the other brokers, until `cancel` is
+/// cancelled. Does nothing while there are no tenants.
 ///
 /// # Errors
-/// None; a broker that does not report is queried again.
+/// Never fails. A broker that does not report its usage is queried again.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(Duration::from_millis(EXCHANGE_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

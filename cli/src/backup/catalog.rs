@@ -139,7 +139,7 @@ fn shown(all: &[Summary]) -> String {
     rows.to_string()
 }
 
-/// Describes what pruning did.
+/// Returns a message that reports how many backups and unused objects were deleted by pruning.
 pub(super) fn shown_pruned(pruned: &Pruned) -> String {
     format!(
         "deleted {} backup(s) and {} unused object(s)",
@@ -148,7 +148,7 @@ pub(super) fn shown_pruned(pruned: &Pruned) -> String {
     )
 }
 
-/// Runs a subcommand.
+/// Runs a subcommand of `pubsub backups`.
 pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
     match command {
         BackupsCommand::List { place } => {

@@ -28,7 +28,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Validates the ids. A group member without a consumer id gets a unique one.
+    /// Creates the identity from a consumer's configuration, and validates its group id and
+    /// consumer id. A group member without a configured consumer id gets a unique one.
     pub(super) fn of(config: &ConsumerConfig) -> Result<Self, InvalidName> {
         let group = config.group.as_deref().map(GroupId::try_from).transpose()?;
         let consumer = config
@@ -106,7 +107,8 @@ impl Reader {
             .query_opt("instance", self.instance.as_ref())
     }
 
-    /// Builds the request that commits the last processed record of a partition (−1: none).
+    /// Builds the request that commits `offset` as the last processed record of a partition. An
+    /// offset of −1 means that no record has been processed.
     pub(super) fn commit(&self, partition: u32, offset: i64) -> Request {
         Request::new(Method::POST, "/commit").json(&CommitRequest {
             topic: self.topic.clone(),

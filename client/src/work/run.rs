@@ -34,7 +34,8 @@ pub(super) struct Run<'a> {
     /// Whether any broker has responded. Before the first response, a failed request stops the
     /// worker, because a wrong address is then more likely than an outage.
     answered: AtomicBool,
-    /// How many calls of the handler are left.
+    /// How many more times the worker may call the handler. It starts at the configured
+    /// `calls_max`, or at `u64::MAX` if there is no limit.
     calls: AtomicU64,
 }
 
@@ -178,8 +179,9 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Waits until the worker is stopping and no response can still be in flight for a request sent
-    /// at `asked_at`.
+    /// Waits until the worker is stopping and `ON_THE_WAY` has passed since `asked_at`, the time at
+    /// which a request for records was sent. This gives a response that is already in flight time
+    /// to arrive.
     async fn ended_since(&self, asked_at: Instant) {
         self.ended().await;
         tokio::time::sleep_until(asked_at + ON_THE_WAY).await;
@@ -197,7 +199,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Calls the handler for a record, and returns the outcome and how long to pause.
+    /// Calls the handler for a record. Returns the outcome to report to the broker, and how long
+    /// this processing loop must pause before it takes the next record. The pause is zero unless
+    /// the handler failed.
     async fn handle<F: Future<Output = Result<(), Failed>>>(
         &self,
         record: TakenRecord,

@@ -1,5 +1,6 @@
-//! The committed offsets of readers. A *position* is the key of a committed offset: its reader,
-//! topic and partition.
+//! The committed offsets of readers. A *reader* is a group, a consumer without a group, or an
+//! anonymous client. A *position* is the key of a committed offset: its reader, topic and
+//! partition.
 
 use super::Reader;
 use super::records::{Finished, Position, Record, of_position};
@@ -13,7 +14,8 @@ pub(super) struct Positions {
 }
 
 impl Positions {
-    /// Returns the committed offset, if one was set. It may be −1.
+    /// Returns the committed offset of a reader in a partition, if one was set. The stored offset
+    /// may be −1, which means that no record has been processed.
     pub(super) fn find(
         &self,
         reader: &Reader,

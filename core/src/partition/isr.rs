@@ -46,9 +46,9 @@ impl Replicas {
         }
         self.tail_bytes = other_tails_bytes + leading.tail.bytes();
 
-        // Check whether any follower lacks records that are now synced. Such a follower may have
-        // been waiting for the sync, because a batch that is no longer in memory can only be read
-        // from disk.
+        // Check whether any follower lacks records that are now synced on the leader. A batch that
+        // is no longer in memory must be read from disk, which is possible only after it is synced.
+        // Such a follower may therefore have been waiting for this sync.
         let has_records_to_send = leading
             .followers
             .values()
@@ -63,9 +63,9 @@ impl Replicas {
 
         self.respond_to_confirmed(partition);
 
-        // Advance the high watermark before deciding on ISR changes, because a follower may join
-        // the ISR once it has reached the high watermark. With an outdated value, a follower that
-        // is still behind could join, and would delay records that could have been committed
+        // This must run after the high watermark has been advanced above, because a follower may
+        // join the ISR once it has reached the high watermark. With an outdated value, a follower
+        // that is still behind could join, and would delay records that could have been committed
         // without it.
         self.request_isr_change(partition, false);
         self.wake_awaited(partition);
@@ -89,8 +89,8 @@ impl Replicas {
         }
     }
 
-    /// Returns the start of the recent period in which a follower must have responded to be allowed
-    /// to join the ISR.
+    /// Returns the current time minus the maximum allowed lag. A follower may join the ISR only if
+    /// it has responded since that time.
     pub(super) fn heard_since(&self) -> Mono {
         self.now.saturating_sub(self.lag_ms_max())
     }

@@ -29,10 +29,12 @@ pub(super) struct Link {
     /// occupy the link and delay those records.
     deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
-    /// Nothing is sent before this time. The backoff grows while the broker does not respond.
+    /// Nothing is sent on this link before this time. After a failed request it is set to the end
+    /// of a backoff, which grows while the broker does not respond.
     ready_at: Mono,
     backoff_ms: u64,
-    /// The time since which all requests have failed, on the `steady` clock.
+    /// The time since which all requests on this link have failed. It is measured on the `steady`
+    /// clock, which does not advance while this process is paused.
     failing_since: Option<u64>,
     /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
     /// leader epoch in which the read was requested.
@@ -54,7 +56,8 @@ struct Outstanding {
     items: Vec<Sent>,
     /// The partitions that have batches in this request.
     carried: BTreeSet<TopicPartition>,
-    /// Bytes that were read from disk for throttled partitions.
+    /// The bytes of this request that count against the catch-up throttle, which limits how fast a
+    /// lagging follower receives batches that are read from disk.
     catch_up_bytes: usize,
 }
 
@@ -83,7 +86,7 @@ struct Turn {
 /// What a partition has to send over a link.
 enum Next {
     Nothing,
-    /// Only a new high watermark, which can wait.
+    /// The only update for the follower is a new high watermark, which can be sent later.
     Later,
     /// The partition's data does not fit in this request.
     NoSpace,
@@ -105,10 +108,12 @@ impl Link {
     }
 
     /// Records that `bytes` were published to a partition in which this follower's catch-up is
-    /// throttled. The follower may then receive that many bytes without a pause.
+    /// throttled. The throttle credits the follower with that many bytes, which it may receive
+    /// without a pause. Only the backlog is therefore throttled, not new records.
     pub(super) fn note_published(&mut self, bytes: usize) {
-        // Skip the credit while the follower is not responding. Records that are published during
-        // that time are part of its backlog, and are throttled like the rest of the backlog.
+        // Do not credit the bytes to the throttle while the follower is not responding. Records
+        // that are published during that time are part of the follower's backlog, and are throttled
+        // like the rest of the backlog.
         if self.backoff_ms == 0 {
             self.throttle.earn(bytes);
         }
@@ -421,9 +426,9 @@ impl Replicas {
             Load::No | Load::Reading(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Reading(_) => match leading.tail.from(progress.next) {
                 Some(in_memory) => take_batches(in_memory.map(attach), limit),
-                // It is not known yet where the follower's log matches the leader's. Send no
-                // batches until that offset is found, because batches read from disk earlier could
-                // be the wrong ones.
+                // The leader does not know yet up to which offset the follower's log matches its
+                // own. Until it does, send an item without batches, because a disk read could start
+                // at the wrong offset.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
                 // The batch is neither in memory nor synced yet. The leader causes this delay, so
@@ -518,9 +523,11 @@ impl Replicas {
             };
             progress.bounds = None;
 
-            // If a leadership confirmation is waiting for this unresponsive follower, start its lag
-            // timer even if it has all records. The follower is then eventually removed from the
-            // ISR, and no longer blocks the confirmation.
+            // Before it responds to some queries, the leader confirms that it still leads by
+            // getting a response from every ISR member. If such a confirmation is waiting for this
+            // unresponsive follower, start the follower's lag timer even if it has all records. The
+            // follower is then eventually removed from the ISR, and no longer blocks the
+            // confirmation.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
@@ -571,8 +578,10 @@ impl Replicas {
                 let match_end = match_end.min(verified_end);
 
                 progress.matched = progress.matched.max(Some(match_end));
-                // The follower adopts the log start from the request, but at most up to
-                // `match_end`, because it deletes only records that it knows to be committed.
+                // Update the leader's view of the follower's log start. The follower adopts the log
+                // start from the request, but not beyond `match_end`. Its records after `match_end`
+                // have not been compared with the leader's, and it deletes only records that it
+                // knows to be committed.
                 progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
                 progress.matched_at = Some(self.now);
@@ -672,8 +681,9 @@ impl Replicas {
     }
 }
 
-/// Takes batches up to `limit` bytes. Without a limit, takes as many as fit in a request, and
-/// always at least one.
+/// Returns the leading batches whose total size is at most `limit` bytes. If `limit` is `None`,
+/// returns as many batches as fit in a replication request, and includes the first batch even if it
+/// is too large.
 fn take_batches(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
     let bytes_max = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
 

@@ -1,10 +1,10 @@
-//! Compares the size of a broker's claim with the wanted size.
+//! Compares the size of a broker's PersistentVolumeClaim with the desired volume size.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 
-/// How a claim compares with the wanted size.
+/// How the size of a PersistentVolumeClaim compares with the desired volume size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     Fits,
@@ -19,7 +19,7 @@ pub(super) enum Fit {
     Failed(String),
 }
 
-/// Compares a claim with a size in bytes.
+/// Compares the size of a PersistentVolumeClaim with the desired size `wanted`, in bytes.
 pub(super) fn fit(claim: &PersistentVolumeClaim, wanted: u128) -> Fit {
     let storage = |amounts: Option<&BTreeMap<String, Quantity>>| bytes(&amounts?.get("storage")?.0);
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());

@@ -50,7 +50,7 @@ struct Member {
     waiting: Option<(u64, u64)>,
     rests_until: u64,
     kafka: Option<kafka::Client>,
-    /// Whether it uses Kafka's consumer protocol.
+    /// Whether this consumer uses Kafka's consumer group protocol (KIP-848).
     is_subscriber: bool,
 }
 
@@ -88,7 +88,8 @@ pub struct Members {
     lives: u64,
     told: BTreeMap<TopicPartition, i64>,
     processed: BTreeMap<TopicPartition, BTreeSet<Offset>>,
-    /// The group's committed state and its checks.
+    /// The group's state according to the committed records of its coordinator's log, and the
+    /// invariant checks on that state.
     pub checks: GroupChecks,
     /// The number of offset commits that were acknowledged.
     pub commits: u64,
@@ -174,8 +175,8 @@ impl Members {
 }
 
 impl World {
-    /// Returns whether the group's records may have been lost, because there were more faults than
-    /// the cluster tolerates.
+    /// Returns whether the group's own state in `__groups`, such as its committed offsets, may have
+    /// been lost because there were more faults than the cluster tolerates.
     fn groups_are_excused(&self) -> bool {
         self.groups_partition()
             .is_none_or(|at| self.logs.is_excused(at, self.min_isr(at)))
@@ -427,7 +428,9 @@ impl World {
     /// Handles a coordinator's response.
     ///
     /// # Errors
-    /// G1 or G2.
+    /// Fails if a partition has two owners, or if an offset commit was accepted from a consumer
+    /// that no longer owned the partition (G1). Also fails if a committed offset that was
+    /// acknowledged or reported to a consumer is lost (G2).
     pub(crate) fn member_answered(
         &mut self,
         ticket: Ticket,
@@ -531,8 +534,8 @@ impl World {
     /// Runs the consumers until all records in the `living` partitions are processed and committed.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, V1 if that takes too long, G2 if a record was
-    /// skipped.
+    /// Returns [`super::world::Stop`] if the consumers do not finish in time (V1), if they skipped
+    /// a record (G2), or if any other invariant is violated while they run.
     pub(crate) fn finish_members(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let topics = self.shared_topics();
         if topics.is_empty()
@@ -559,8 +562,8 @@ impl World {
             shared.iter().find(behind).copied()
         };
         let mut turn = 0;
-        // With Kafka's consumer protocol, the session timeout is four and a half times as long, so
-        // allow more time.
+        // Members that use Kafka's consumer protocol have a session timeout of 45 seconds instead
+        // of 10, so allow more time if there are any.
         let finish_ms = if self.members.subscribers_of_three > 0 {
             5 * FINISH_MS
         } else {

@@ -216,8 +216,8 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
 
     ROTATING.state().keys = vec![new_key.public()];
     assert_eq!(new.send(1, "GET /session", NO_BODY).await?.status, 200);
-    // Log in at broker 1. Brokers 2 and 3 have not seen the new signing key yet, and must accept a
-    // session cookie that depends on that key.
+    // Log in at broker 1 with a token that was signed with the issuer's new key. Brokers 2 and 3
+    // have not seen that key yet, but must still accept the resulting session cookie.
     let new_session = new.log_in(1).await?;
     for via in [2, 3] {
         assert_eq!(

@@ -458,8 +458,8 @@ async fn redrive_many(count: u64) {
     );
     assert_eq!(queue.list(false, 1_000).await.len() as u64, late);
     // One more request must be enough to redrive the dead letters that were written in the
-    // meantime. This requires skipping the dead letters that are already redriven, because one
-    // request may not read that many records.
+    // meantime. A single request can read only a limited number of records, fewer than `count`. So
+    // this works only if the broker skips the already redriven dead letters without reading them.
     let again = queue.call(&route, json!({"topic": queue.topic.name})).await;
     assert_eq!(
         (

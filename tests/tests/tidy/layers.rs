@@ -96,7 +96,9 @@ fn internal_uses(modules: &Modules, forbidden: impl Fn(&str, &str) -> bool) -> V
     found
 }
 
-/// Returns the uses of `paths` and `methods` in the top-level modules that `applies` selects.
+/// Returns a message for each use of one of the `paths` (items of other crates) and for each call
+/// of one of the `methods`. Only the top-level modules for whose name `applies` returns true are
+/// searched, including their submodules.
 fn external_uses(
     modules: &Modules,
     applies: impl Fn(&str) -> bool,
@@ -155,7 +157,7 @@ pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
     found
 }
 
-/// Returns the uses of HTTP and Kafka types in `service` and `tasks`.
+/// Returns a message for each use of an HTTP or Kafka type in the modules `service` and `tasks`.
 pub(crate) fn protocol_types(modules: &Modules) -> Vec<String> {
     external_uses(
         modules,
@@ -165,7 +167,7 @@ pub(crate) fn protocol_types(modules: &Modules) -> Vec<String> {
     )
 }
 
-/// Returns the checks of grants outside `service` and `auth`.
+/// Returns a message for each place where a module other than `service` and `auth` checks grants.
 pub(crate) fn grant_checks(modules: &Modules) -> Vec<String> {
     external_uses(
         modules,

@@ -19,7 +19,8 @@ macro_rules! codes {
             /// Every code that a broker sends.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Returns the code as it is written in a problem.
+            /// Returns the code as it is written in the body of an error response, such as
+            /// `TOPIC_NOT_FOUND`.
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* Self::Other => "OTHER" }
             }

@@ -1,4 +1,5 @@
-//! Sends notices to other brokers, and times the round trips.
+//! Sends notices (one-way messages, such as health reports) to other brokers, and measures the
+//! round-trip times of those requests.
 
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
@@ -14,13 +15,13 @@ use tokio::time::Instant;
 /// The maximum number of notices queued for one peer, and sent in one request.
 const NOTICES_MAX: usize = 16;
 
-/// One queue for each peer.
+/// The queues of outgoing notices (one-way messages), with one queue for each other broker.
 pub(super) struct Outboxes {
     sender: Sender,
     queues: BTreeMap<BrokerId, mpsc::Sender<Notice>>,
 }
 
-/// The state of the task that sends one queue's notices.
+/// The state of a task that sends the queued notices (one-way messages) to one other broker.
 #[derive(Clone)]
 pub(super) struct Sender {
     pub(super) me: BrokerId,
@@ -55,7 +56,8 @@ impl Outboxes {
         self.queues.retain(|id, _| image.brokers.contains_key(id));
     }
 
-    /// Returns the shortest round trip since the last call.
+    /// Returns the shortest round-trip time of the requests to other brokers since the last call,
+    /// or `None` if none was measured.
     pub(super) fn take_round_trip(&self) -> Option<Duration> {
         self.sender.shortest_round_trip.send_replace(None)
     }

@@ -83,7 +83,8 @@ impl Body<'_> {
 /// three headers or none.
 ///
 /// # Errors
-/// 422 naming the header.
+/// 422 if one of the headers is invalid, or is missing while another is present. The error names
+/// that header.
 pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
     const NAMES: [&str; 3] = [
         PRODUCER_ID_HEADER,
@@ -127,11 +128,13 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
 
-/// Parses a body according to its media type. If the topic's record size limit is lower than the
-/// default, the caller must enforce it with [`Body::check_sizes`].
+/// Parses a body according to its media type. Records are checked against the topic's record size
+/// limit or the default limit, whichever is higher. If the topic's limit is the lower one, the
+/// caller must enforce it with [`Body::check_sizes`].
 ///
 /// # Errors
-/// 415, 422 or 413; nothing was published.
+/// 415 for an unsupported media type, 422 for an invalid body or header, or 413 for a record that
+/// is too large. Nothing was published.
 pub(super) fn read<'a>(
     headers: &'a HeaderMap,
     body: &'a Bytes,

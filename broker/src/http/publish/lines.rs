@@ -22,16 +22,19 @@ pub(crate) struct Lines<'a> {
     end: u8,
     /// The total number of records.
     pub(crate) count: usize,
-    /// Whether any record is a copy of a Kafka record.
+    /// Whether any record has a `kafka` field. That field holds the Kafka-specific details of a
+    /// record that is copied from one that a Kafka client published.
     pub(crate) has_kafka_form: bool,
 }
 
 impl<'a> Lines<'a> {
-    /// Parses and validates all lines, skipping blank ones.
+    /// Parses and validates all lines, skipping blank ones. Each record may have up to `most`
+    /// bytes.
     ///
     /// # Errors
-    /// The same as [`crate::http::publish::json::read_json`], with the line number, counted from 1.
-    /// No part of the body is published.
+    /// As in [`crate::http::publish::json::read_json`]: 422 for an invalid record, or 413 for a
+    /// record that is too large. The error names the line, counted from 1. A body without records
+    /// also gets 422. No part of the body is published.
     pub(crate) fn read(body: &'a [u8], most: usize) -> ServiceResult<Self> {
         let body = without_mark(body);
         // Some old programs end lines with only a carriage return. It is safe to split on that

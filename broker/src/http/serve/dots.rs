@@ -1,5 +1,6 @@
-//! Supports the names `.` and `..` in paths. URL libraries remove such segments, even
-//! percent-encoded ones, so clients send them with a prefix.
+//! Supports the names `.` and `..`, for example of a group, in URL paths. URL libraries remove such
+//! path segments, even percent-encoded ones. Clients therefore escape these names with the prefix
+//! `%1B`, which this module removes.
 
 use http::Uri;
 use pubsub_core::wire::client::DOT_NAME_PREFIX;

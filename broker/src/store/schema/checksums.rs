@@ -66,7 +66,7 @@ pub(in crate::store) const META_TABLES: &Tables = &[
     ("topic", "id, sha256"),
 ];
 
-/// Upgrades `pubsub.sqlite` from schema 7.
+/// Upgrades `pubsub.sqlite` from schema 7 to schema 8, which adds the checksums.
 pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
     add_columns(sql, &ADDED_COLUMNS)?;
     for (table, columns) in RECORDS_TABLES {
@@ -78,8 +78,8 @@ pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
         }
     }
 
-    // A newly created file has no row in `volume` yet. Its digest is not computed here, but later,
-    // when that row is written.
+    // A newly created file has no row in the table `volume` yet. The digest (whole-file checksum)
+    // of such a file is computed later, when that row is written.
     if sql.query_row("SELECT EXISTS(SELECT 1 FROM volume)", [], |row| row.get(0))? {
         reset_digest(sql)?;
     }
@@ -93,7 +93,7 @@ pub(in crate::store) fn reset_digest(sql: &Connection) -> rusqlite::Result<()> {
     head.save_digest(sql, digest::compute(sql, RECORDS_TABLES)?)
 }
 
-/// Gives `meta.sqlite` its first digest.
+/// Computes and stores the initial digest (whole-file checksum) of `meta.sqlite`.
 pub(super) fn add_to_meta(sql: &Connection) -> rusqlite::Result<()> {
     sql.execute(
         "INSERT INTO last_write VALUES (0, ?1)",

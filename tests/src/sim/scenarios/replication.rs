@@ -11,7 +11,7 @@ use pubsub_core::peer::messages::Message;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// The partition that a script uses, and the role of each broker.
+/// The partition that a scenario uses, and the role of each broker in that scenario.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cast {
     pub(super) partition: TopicPartition,
@@ -479,7 +479,8 @@ pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Both followers are cut off, one after the other.
+/// Both followers stop receiving the leader's replication requests, one after the other, while
+/// publishing continues.
 pub(super) fn last_replica_standing(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.network.isolate(cast.leader, [cast.follower]);

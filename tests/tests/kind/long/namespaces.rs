@@ -1,4 +1,4 @@
-//! Two teams that share one release, each with its own namespace.
+//! Tests two teams that share one Helm release of Pubsub. Each team has its own namespace.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, release};
 use pubsub_tests::brokers::Brokers;
