@@ -52,8 +52,8 @@ pub(crate) async fn run(
     outcome(&said, records as u64).with_context(|| format!("it said {said}"))
 }
 
-/// Reads the last line: `N records sent, N.N records/sec (N.NN MB/sec), … ms avg latency, …, N ms
-/// 50th, N ms 95th, N ms 99th, …`.
+/// Parses the summary line at the end of the output of Kafka's performance tool: `N records sent,
+/// N.N records/sec (N.NN MB/sec), … ms avg latency, …, N ms 50th, N ms 95th, N ms 99th, …`.
 fn outcome(said: &str, records: u64) -> anyhow::Result<Outcome> {
     let last = said
         .lines()

@@ -130,7 +130,7 @@ fn published_to(request: &Request) -> Option<String> {
 
 /// Returns the client API of a broker.
 pub(crate) fn api(service: Service, origins: Origins) -> Api {
-    // Build the index now, so that the first request does not wait for it.
+    // Build the index of route properties now, so that the first request does not wait for it.
     LazyLock::force(&ROUTES);
 
     let cluster = service.cluster_id();
@@ -152,7 +152,9 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
         service: Some(service),
         ..stamp
     };
-    // With configured origins, every response needs CORS headers, so the fast path is disabled.
+    // Publishes normally take a fast path that bypasses the middleware, including the CORS layer.
+    // If allowed origins are configured, every response needs CORS headers, so the fast path is
+    // disabled.
     let publishing = origins
         .named
         .is_empty()
@@ -236,7 +238,8 @@ struct Stamp {
     ids: Arc<RequestIds>,
     access: Option<Access>,
     memory: Memory,
-    /// Used to check quotas.
+    /// The broker's service. The middleware uses it to check quotas, and to find out whether this
+    /// broker is cut off from the cluster.
     service: Option<Service>,
 }
 
@@ -407,9 +410,10 @@ impl Stamp {
         response
     }
 
-    /// Closes the connection if this broker is cut off from the cluster or is over its connection
-    /// limit. A retry on the same connection would fail again, whereas a load balancer can send a
-    /// new connection to another broker.
+    /// Closes the connection in two cases: the response is a server error while this broker is cut
+    /// off from the cluster, or the broker was at its connection limit when it accepted the
+    /// connection. A retry on the same connection would fail again, whereas a load balancer can
+    /// send a new connection to another broker.
     fn close_if_unusable(
         &self,
         connection: &Connection,

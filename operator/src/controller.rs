@@ -58,7 +58,7 @@ impl Pulse {
         self.turns.load(Ordering::Relaxed)
     }
 
-    /// Returns whether all objects have been listed.
+    /// Returns whether all `Topic` objects and the tenants have been listed.
     pub fn synced(&self) -> bool {
         self.synced.load(Ordering::Relaxed)
     }
@@ -218,7 +218,8 @@ impl Controller {
         let now = Instant::now();
         self.queue.done(&key, done.again == Again::BackOff);
 
-        // The object may have been deleted, or recreated under its name, during the pass.
+        // The object may have been deleted during the pass, or recreated with the same name.
+        // Compare the UIDs, so that the cache is updated only if it still holds the same object.
         if let Some(topic) = done.topic
             && let Some(cached) = self.objects.get(&key)
             && cached.topic.metadata.uid == topic.metadata.uid
@@ -287,7 +288,9 @@ impl Controller {
                 namespace,
                 complete,
             } => {
-                // An object that the list lacks was deleted while the watch was interrupted.
+                // `keys` is a fresh listing of the objects in `namespace`, or in all namespaces. If
+                // a cached object in that scope is missing from the listing, the object was deleted
+                // while the watch was interrupted.
                 let is_covered =
                     |key: &Key| namespace.as_ref().is_none_or(|name| *name == key.namespace);
                 for key in self.objects.keys() {
@@ -307,7 +310,8 @@ impl Controller {
         self.handle_feed_event(Heard::Anything);
     }
 
-    /// Lets passes begin once both the objects and the tenants have been listed.
+    /// Allows reconciliation passes to begin once both the `Topic` objects and the tenants have
+    /// been listed.
     fn update_synced(&mut self, is_list_complete: bool) {
         self.listed |= is_list_complete;
         if !self.listed || self.tenancy.is_none() {
@@ -367,7 +371,8 @@ impl Controller {
     }
 
     fn handle_survey(&mut self, survey: Survey) {
-        // Keep the last known groups if this survey could not fetch them.
+        // A survey is the periodic request to the brokers for the consumer groups and owners of all
+        // topics. Keep the last known groups if this survey could not fetch them.
         self.groups = survey.groups.or(self.groups.take());
 
         let Some(owners) = survey.owners else { return };

@@ -31,7 +31,8 @@ pub const SECRET: &str = "loopback-cluster-secret-for-tests-only";
 /// An environment variable and value that make segments tiny, so that brokers flush, roll and
 /// rewrite them constantly.
 pub const SMALL_SEGMENTS: (&str, &str) = ("PUBSUB_TEST_SEGMENT_BYTES", "131072");
-/// How long a cluster may take to become ready, at a timeout scale of 1.
+/// How long a cluster may take to become ready, before the limit is multiplied by
+/// `PUBSUB_TEST_TIMEOUT_SCALE`.
 pub const READY_DEADLINE: Duration = Duration::from_secs(30);
 const LOG_LINES: usize = 60;
 
@@ -197,7 +198,7 @@ impl Cluster {
         format!("http://{}", self.discovery_at)
     }
 
-    /// Returns the directory that holds everything of this cluster.
+    /// Returns the temporary directory that holds all files of this cluster.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -307,7 +308,8 @@ impl Cluster {
         variables
     }
 
-    /// Sets or replaces variables of one broker's environment, from its next start on.
+    /// Sets extra environment variables for one broker, and discards those from any earlier call.
+    /// The change takes effect when the broker next starts.
     pub fn set_environment(&self, id: u32, variables: &[(&str, &str)]) {
         if let Some(broker) = self.lock().get_mut(&id) {
             broker.environment = environment(variables);

@@ -93,7 +93,7 @@ impl Stop {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the signal was given.
+    /// Returns whether the workers have been signaled to stop.
     pub fn stopped(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }

@@ -105,8 +105,8 @@ impl Certificate {
         self.offered.subscribe()
     }
 
-    /// Reloads renewed files until cancelled. If they are invalid, the error is logged and the old
-    /// certificate stays in use.
+    /// Reloads the certificate and key files whenever they change, until `cancel` is cancelled. If
+    /// the new files are invalid, the error is logged and the old certificate stays in use.
     ///
     /// # Errors
     /// Never fails.

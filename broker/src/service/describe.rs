@@ -16,28 +16,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Service {
-    /// Returns a topic on which the caller has any permission.
+    /// Returns the topic with the given name, if the caller has at least one permission on it.
     ///
     /// # Errors
-    /// 403 or 404.
+    /// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
     pub(crate) async fn visible_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         cx.may_describe_topic(name)?;
         self.topic(cx, name).await
     }
 
-    /// Returns the grants. The caller must be an administrator.
+    /// Returns all grants of the cluster.
     ///
     /// # Errors
-    /// 401 or 403.
+    /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
     pub(crate) async fn grants(&self, cx: &Context) -> ServiceResult<GrantSpecs> {
         cx.may_administer()?;
         Ok(self.image().await?.grants.as_ref().clone())
     }
 
-    /// Returns the keys that verify service account tokens. The caller must be an administrator.
+    /// Returns the keys that verify service account tokens.
     ///
     /// # Errors
-    /// 401 or 403.
+    /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
     pub(crate) async fn account_keys(
         &self,
         cx: &Context,
@@ -61,7 +61,7 @@ impl Service {
     /// of partitions that have no replica on this broker.
     ///
     /// # Errors
-    /// 403 or 404.
+    /// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
     pub(crate) async fn describe_topic(
         &self,
         cx: &Context,

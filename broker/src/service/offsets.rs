@@ -168,11 +168,11 @@ impl Service {
         }
     }
 
-    /// Returns the leader's log end; if the leader does not respond, the high watermark of an
-    /// in-sync replica.
+    /// Returns the leader's log end offset. If the leader does not respond, returns the high
+    /// watermark of an in-sync replica instead.
     ///
     /// # Errors
-    /// As [`Service::find_offset`].
+    /// See [`Service::find_offset`].
     pub(crate) async fn end_of(&self, topic: &Topic, tp: TopicPartition) -> ServiceResult<Offset> {
         let leader = self
             .image()
@@ -201,8 +201,8 @@ impl Service {
     /// Returns a partition's watermarks as reported by its leader.
     ///
     /// # Errors
-    /// 401 or 403; 503 if the leader does not respond, or if `only_here` is set and the leader is
-    /// another broker.
+    /// 401 or 403 if the caller may not look up the topic's offsets. 503 if the leader does not
+    /// respond, or if `only_here` is set and the leader is another broker.
     pub(crate) async fn leader_view(
         &self,
         cx: &Context,
@@ -315,9 +315,9 @@ impl Service {
         view: &LeaderView,
         epoch: LeaderEpoch,
     ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
-        // Use `acked_end` instead of the high watermark. A new leader's high watermark may be below
-        // offsets that the previous leader already delivered, and a client would mistake that for a
-        // truncation.
+        // Use `acked_end`, the upper bound of the offsets that may have been acknowledged, instead
+        // of the high watermark. A new leader's high watermark may be below offsets that the
+        // previous leader already delivered, and a client would mistake that for a truncation.
         let PartitionEnds {
             leader_epoch,
             log_start,

@@ -42,8 +42,9 @@ pub(super) fn identify(
         let boot = compare(paths, records, &hard, known)?;
         return Ok((hard, boot));
     }
-    // A startup that was interrupted while initializing the volume leaves an empty records file,
-    // which may be reused.
+    // No election state was found, so the volume should be new. An empty records file may be
+    // reused, because an interrupted initialization leaves one behind. A records file that has
+    // replicas is an error.
     let used: bool = records
         .query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0))
         .map_err(failed)?;

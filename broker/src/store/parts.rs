@@ -24,12 +24,13 @@ pub(super) struct Part {
     pub(super) log_end: Offset,
     pub(super) high_watermark: Offset,
     pub(super) verified: Verified,
-    /// The size in bytes of the replica's batches in segments, which is the sum over its extents.
+    /// The size in bytes of the replica's batches in segments. It is the sum of the sizes of the
+    /// replica's extents, the catalog entries that map its offset ranges to segments.
     pub(super) bytes: u64,
     /// The log end as last written to the replica's database row. Appends to the head do not update
     /// that row, because the update would add a page write to each commit.
     pub(super) saved_end: Offset,
-    /// Whether the stored row is out of date.
+    /// Whether this struct has changes that are not yet written to the replica's database row.
     pub(super) is_unsaved: bool,
 }
 
@@ -39,7 +40,7 @@ pub(super) struct Part {
 pub(super) struct Log {
     pub(super) part: Part,
     pub(super) rows: VecDeque<Arc<HeadRow>>,
-    /// The stored bytes of `rows`.
+    /// The total stored size of the batches in `rows`, in bytes.
     pub(super) head_bytes: u64,
 }
 
@@ -90,7 +91,7 @@ impl Log {
     }
 }
 
-/// Writes the replica's row.
+/// Writes the replica's state, `part`, to its row in the database table `part`.
 pub(super) fn save(
     sql: &Connection,
     partition: TopicPartition,

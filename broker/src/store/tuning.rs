@@ -30,7 +30,8 @@ impl Tuning {
     }
 
     /// Returns the size in bytes at which an extent is full, so that further batches start a new
-    /// extent. The limit bounds the work needed to split an extent.
+    /// extent. An extent is a catalog entry that maps a range of one replica's offsets to
+    /// consecutive rows of one segment. The limit bounds the work needed to split an extent.
     pub(super) fn extent_bytes(self) -> u64 {
         self.segment_bytes / 64
     }
@@ -57,7 +58,9 @@ impl Tuning {
         bytes >= least * slowness && bytes >= least / 8 * partitions
     }
 
-    /// Returns a background interval, scaled down by the same factor as the segment size.
+    /// Returns the interval of a background task, adjusted for the segment size. Tests can make
+    /// segments smaller than the default, and `interval` then shrinks by the same factor, to no
+    /// less than 50 milliseconds.
     pub(super) fn scaled(self, interval: Duration) -> Duration {
         let ratio = u32::try_from(SEGMENT_BYTES / self.segment_bytes).unwrap_or(u32::MAX);
         (interval / ratio).max(Duration::from_millis(50))

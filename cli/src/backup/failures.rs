@@ -1,4 +1,5 @@
-//! Errors of individual topics, collected so that the other topics can continue.
+//! Collects the errors of individual topics during a backup or restore, so that the command can
+//! continue with the other topics.
 
 use crate::exit::Failure;
 use pubsub_client::Client;
@@ -25,7 +26,8 @@ impl Failures {
             .contains_key(&format!("topic {topic}, group {group}"))
     }
 
-    /// Records an error for any other subject.
+    /// Records an error for `subject`, a free-form label such as `grants` or `tenant NAME`. Only
+    /// the first error for each subject is kept.
     pub(crate) fn add_about(&mut self, subject: String, failure: Failure) {
         self.0.entry(subject).or_insert(failure);
     }

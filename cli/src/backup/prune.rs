@@ -16,7 +16,7 @@ use std::time::Duration;
 /// chunks. The listing is repeated if a backup started or finished in the meantime.
 const PASSES_MAX: usize = 10;
 
-/// What was deleted.
+/// The backups and the number of objects that pruning deleted.
 #[derive(Debug, Serialize)]
 pub(crate) struct Pruned {
     pub(crate) backups: Vec<String>,
@@ -29,8 +29,8 @@ fn ago(age: Duration) -> i64 {
         .saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Returns the error that stops pruning. Nothing is deleted while a manifest is unreadable, because
-/// it may reference any chunk.
+/// Converts a failure to read a manifest or checkpoint into the error that stops pruning. Pruning
+/// must stop, because the unreadable object may reference any chunk.
 fn stops(bucket: &Bucket, folder: &str, id: &str, unread: Unread) -> Failure {
     match unread {
         Unread::Corrupt(failure) if folder == BACKUPS => failure.hint(format!(

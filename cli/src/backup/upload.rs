@@ -40,7 +40,7 @@ pub(crate) struct Checkpoint {
     /// checkpoint a concurrent pruning reads.
     pub(crate) pinned: BTreeSet<String>,
     logs: BTreeMap<TopicId, BTreeMap<u32, Uploaded>>,
-    /// The chunks of JSON lines files.
+    /// The reusable chunks of the backup's JSON Lines files, such as `grants.jsonl`.
     lines: Vec<Chunk>,
 }
 
@@ -216,8 +216,8 @@ impl<'a> Upload<'a> {
         )
     }
 
-    /// Returns the usable chunks that the bucket already has for a partition that starts at
-    /// `log_start`.
+    /// Returns the chunks that earlier backup runs uploaded for a partition and that this run can
+    /// reuse. `log_start` is the partition's current log start offset.
     pub(super) fn inherited(&self, topic: TopicId, partition: u32, log_start: Offset) -> Uploaded {
         let checkpoint = self.checkpoint.borrow();
         let log = checkpoint
@@ -244,7 +244,8 @@ impl<'a> Upload<'a> {
         self.changed.set(true);
     }
 
-    /// Uploads a chunk, unless `known` has the same content.
+    /// Uploads `content` as a new chunk, and returns that chunk. If the previously uploaded chunk
+    /// `known` has the same content, returns `known` without uploading.
     pub(super) async fn add(
         &self,
         content: Vec<u8>,
@@ -298,7 +299,7 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Saves the progress.
+    /// Saves the run's progress by writing its checkpoint to the bucket.
     pub(super) async fn write_checkpoint(&self) -> Result<(), Failure> {
         self.check_protected()?;
         self.changed.set(false);

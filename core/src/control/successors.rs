@@ -26,8 +26,9 @@ impl Control {
         }
     }
 
-    /// Handles partitions whose elected leader has declined to lead. Each gets the replica with the
-    /// most complete log as its leader, or is left without a leader.
+    /// Handles partitions whose elected leader has declined to lead, because its log may lack
+    /// committed records. Each such partition gets the replica with the most complete log as its
+    /// leader, or is left without a leader.
     pub(super) fn replace_declined(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;

@@ -182,7 +182,8 @@ impl WorkingOn {
     }
 }
 
-/// The job counts of one partition: open jobs by state, and event counters.
+/// The job counts of one partition. `out`, `waiting` and `dying` count the open (delivered but
+/// unfinished) jobs by state. The other fields count past events and track the queue's progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRecords {
     pub partition: u32,
@@ -280,7 +281,7 @@ pub struct Found {
     pub log_start: Offset,
     /// All records before this offset were scanned.
     pub next: Offset,
-    /// Whether more records follow.
+    /// Whether the partition has more records to scan, starting at `next`.
     pub more: bool,
     /// The offsets of the matching records, each with a hash of its key if it has one.
     pub records: Vec<(Offset, Option<u64>)>,
@@ -292,7 +293,8 @@ pub struct Found {
     /// Ranges of records that the filter rejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filtered: Vec<(Offset, Offset)>,
-    /// Ranges of dead letters of other groups.
+    /// The offset ranges of records that the scan skipped because they are dead letters of other
+    /// groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_dead_letters: Vec<(Offset, Offset)>,
 }
@@ -308,7 +310,7 @@ pub struct DeadLetter {
     pub delivery: u64,
     /// The offset of the job's record.
     pub offset: Offset,
-    /// The number of attempts.
+    /// The number of times that the job was attempted.
     pub attempts: u32,
     /// The reason for the failure.
     pub reason: String,
@@ -317,10 +319,11 @@ pub struct DeadLetter {
     pub by_worker: bool,
     /// The dead-letter topic, or `None` for the default.
     pub to: Option<TopicName>,
-    /// See [`Settings::dead_letter_principal`].
+    /// The principal whose grants authorize the write to the dead-letter topic. See
+    /// [`Settings::dead_letter_principal`].
     pub principal: Option<Identity>,
-    /// A newer record with the same key. It supplies the key if compaction has removed the job's
-    /// record.
+    /// The offset of a newer record with the same key as the job's record. If compaction has
+    /// removed the job's record, the key for the dead letter is read from this newer record.
     pub successor: Option<Offset>,
 }
 

@@ -56,7 +56,7 @@ pub struct Produce<'a> {
     pub acks: i16,
     /// How long to wait for the acknowledgements, in milliseconds.
     pub timeout_ms: i32,
-    /// The batches.
+    /// The record batch for each partition, grouped by topic.
     pub topics: Vec<OfTopic<'a, &'a [u8]>>,
 }
 
@@ -131,7 +131,9 @@ impl<'a> Fetch<'a> {
         } else {
             (0, -1)
         };
-        // Session epoch 0 requests a new session, and −1 requests none.
+        // A fetch with session epoch 0 starts a new fetch session, and a fetch with epoch −1 uses
+        // no session. Both are full fetches. Any other epoch continues a session, so the fetch is
+        // incremental.
         let is_incremental = !matches!(session_epoch, -1 | 0);
         let partition = |from: &mut Reader<'a>| {
             let index = from.i32()?;

@@ -44,7 +44,8 @@ impl Default for Expiry {
 }
 
 impl Expiry {
-    /// Indexes the replicas that were found on disk.
+    /// Adds the idempotent producers of the replicas that were found on disk at startup to the
+    /// eviction index.
     pub(super) fn load(&mut self, replicas: &mut BTreeMap<TopicPartition, Replica>) {
         for (partition, replica) in replicas.iter() {
             self.update(*partition, Some(replica));

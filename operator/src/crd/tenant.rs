@@ -69,7 +69,8 @@ pub struct TenantSpec {
 }
 
 impl Tenant {
-    /// Returns the prefix that the spec asks for.
+    /// Returns the prefix of the tenant's topic names, group names and transactional ids. This is
+    /// `spec.prefix`, or by default the tenant's name followed by a dot.
     pub fn prefix(&self) -> String {
         let name = self.metadata.name.as_deref().unwrap_or_default();
         self.spec

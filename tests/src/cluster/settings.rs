@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Settings {
     /// The number of brokers. Their ids start at 1.
     pub brokers: u32,
-    /// The founding voters.
+    /// The ids of the brokers that are voters when the cluster is first formed.
     pub voters: Vec<u32>,
     /// Whether a discovery service runs. Without one, brokers get the voters from `VOTERS`.
     pub discovery: bool,
@@ -18,7 +18,7 @@ pub struct Settings {
     pub proxies: bool,
     /// Whether brokers open their Kafka port.
     pub kafka: bool,
-    /// The size of each broker's volume, if it should be a separate file system.
+    /// If set, each broker's volume is a separate file system of this size, in MiB.
     pub volume_mib: Option<u64>,
     /// The initial artificial delay of every broker's disk syncs. A test can change the delay later
     /// only if this is `Some`. Use a delay of zero to start without a delay.

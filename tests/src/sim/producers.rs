@@ -63,7 +63,8 @@ impl Producers {
     /// batch left in the log is treated as new.
     ///
     /// # Errors
-    /// P1.
+    /// Fails if a batch neither continues its producer's sequence numbers nor starts a newer
+    /// producer epoch (P1).
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
         for batch in &extended.batches {
             let Some(producer) = batch.producer().filter(|_| !batch.is_marker()) else {
@@ -95,7 +96,8 @@ impl Producers {
     /// each with its result.
     ///
     /// # Errors
-    /// P1 or R1.
+    /// Fails if the leader wrongly rejected the batch, for example as a duplicate (P1), or if an
+    /// acknowledged record is not committed at its reported offset (R1).
     fn answered(
         &mut self,
         ticket: u64,
@@ -283,7 +285,8 @@ impl World {
     /// kind of client.
     ///
     /// # Errors
-    /// P1 or R1.
+    /// Fails if the leader wrongly rejected the batch, for example as a duplicate (P1), or if an
+    /// acknowledged record is not committed at its reported offset (R1).
     pub(crate) fn produced(
         &mut self,
         ticket: Ticket,
@@ -311,7 +314,8 @@ impl World {
     /// be stored exactly once.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, or V1 if a batch is not acknowledged in time.
+    /// Returns [`super::world::Stop`] if an invariant is violated. A batch that is not acknowledged
+    /// in time violates the invariant that the cluster recovers after faults stop (V1).
     pub(crate) fn finish_producers(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let lanes: Vec<_> = self.producers.lanes.keys().copied().collect();
         for (which, partition) in lanes

@@ -21,7 +21,7 @@ pub struct Member {
     pub name: String,
     /// The topic that the group reads.
     pub topic: String,
-    /// The seed for its random choice of brokers.
+    /// The seed for the member's random choice of brokers.
     pub seed: u64,
 }
 
@@ -33,7 +33,8 @@ struct Work<'a> {
     history: History,
 }
 
-/// Reads and commits until it is stopped.
+/// Runs one group member, which reads records and commits their offsets until `stop` is signaled.
+/// Returns the history that the member recorded.
 pub async fn consume(stage: Stage, member: Member, stop: Stop) -> History {
     let route = Route::new(&stage.cluster, member.seed);
     let mut work = Work {

@@ -27,7 +27,7 @@ pub struct Worker {
     pub group: String,
     /// The topic that the group works on.
     pub topic: String,
-    /// The seed for its random choices.
+    /// The seed for the worker's random choices.
     pub seed: u64,
 }
 
@@ -45,7 +45,8 @@ pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<
     Ok(())
 }
 
-/// Processes records until it is stopped.
+/// Runs one worker, which takes and processes records until `stop` is signaled. Returns the history
+/// that the worker recorded.
 pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
     let http = Http::new();
     let mut route = Route::new(&stage.cluster, worker.seed);

@@ -73,7 +73,9 @@ struct Created {
 struct Configs(BTreeMap<String, (String, i8)>);
 
 impl Configs {
-    /// Reads the fields that CreateTopics and DescribeConfigs have in common.
+    /// Reads one topic setting from a response, and stores its value and source. Reads only the
+    /// leading fields of the setting, which are the same in CreateTopics and DescribeConfigs
+    /// responses.
     fn read_one(&mut self, from: &mut Reader<'_>) -> Result<(), Malformed> {
         let name = from.string()?;
         let value = from.string()?;
@@ -132,7 +134,8 @@ impl Admin {
         })
     }
 
-    /// Returns the error code, the settings, and their types.
+    /// Sends DescribeConfigs for the resource `name`, whose resource type is `kind`. Returns the
+    /// error code, the settings, and the data type of each setting.
     async fn describe(&mut self, kind: i8, name: &str, wanted: &[&str]) -> (i16, Configs, Vec<i8>) {
         let response = self.0.call_any(Api::DescribeConfigs, 4, |to| {
             to.list(&[name], |to, name| {

@@ -12,8 +12,8 @@ pub(crate) const READ_BYTES: usize = 1 << 20;
 /// much.
 const HOLE_MAX: u64 = 16;
 
-/// Returns the pending publishes at `offsets`, in the same order. Returns `None` if any of them
-/// can't be read now.
+/// Returns the delayed publishes that are stored at `offsets` in a partition of the internal delay
+/// topic, in the order of `offsets`. Returns `None` if any of them can't be read now.
 pub(crate) async fn read(
     broker: &Broker,
     partition: TopicPartition,

@@ -56,7 +56,8 @@ impl Expiry {
             .map(|(group, idle_ms)| records::of_idle_time(group, Some(*idle_ms)))
     }
 
-    /// Returns whether it is time for [`Self::count_step`].
+    /// Returns whether the next periodic update of the groups' idle times is due.
+    /// [`Self::count_step`] performs that update.
     pub(super) fn is_step_over(&self, now: Mono, image: Option<&Image>) -> bool {
         let Some(limit_ms) = self.limit_ms else {
             return false;

@@ -67,8 +67,8 @@ impl Memberships {
         }
     }
 
-    /// Gives every member a fresh session, because only the previous coordinator knew which members
-    /// were alive.
+    /// Restarts every member's session timeout when this broker becomes the coordinator. Only the
+    /// previous coordinator knew which members were alive.
     pub(super) fn begin(&mut self, now: Mono) {
         for group in self.rebalances.values_mut() {
             group.begin(now);
@@ -80,7 +80,7 @@ impl Memberships {
         }
     }
 
-    /// Returns the records that restore all members.
+    /// Returns log records from which a coordinator can rebuild the current members of all groups.
     pub(super) fn all(&self) -> Vec<Record> {
         let mut all = Vec::new();
         for (group, membership) in &self.groups {
@@ -214,7 +214,9 @@ impl Memberships {
         self.log_changes(group, next);
     }
 
-    /// Checks that a commit is allowed, and returns the epoch to store with it.
+    /// Checks that an offset commit is allowed, and returns the epoch to store with the offset.
+    /// This is the group's epoch if the commit comes from a member whose partitions the coordinator
+    /// assigns. Otherwise it is 0.
     pub(super) fn check_commit(
         &mut self,
         now: Mono,
@@ -246,8 +248,9 @@ impl Memberships {
             return Ok(membership.map_or(0, |membership| membership.epoch));
         }
 
-        // Only commits from Kafka clients have an annotation. Those clients get more specific
-        // errors than `Fenced` when their commit is rejected.
+        // Only offset commits from Kafka clients have an annotation, which is extra data that is
+        // stored with the offset. The annotation therefore identifies a Kafka client. When a commit
+        // is rejected, Kafka clients get more specific errors than `Fenced`.
         let is_kafka = commit.annotation.is_some();
         let unknown = if is_kafka {
             GroupError::UnknownMember
@@ -350,7 +353,8 @@ impl Memberships {
             .heartbeat(now, (id, generation))
     }
 
-    /// Removes a Kafka member of any protocol.
+    /// Removes a Kafka client from a group, regardless of whether the coordinator or the members
+    /// assign the group's partitions.
     pub(super) fn remove(
         &mut self,
         now: Mono,
@@ -478,7 +482,8 @@ impl Memberships {
     }
 }
 
-/// Returns the log record of a membership that has changed since the previous call.
+/// Returns a log record that stores the group's membership, or `None` if the membership has not
+/// changed since the previous call.
 fn take_change(group: &GroupId, membership: &mut Membership) -> Option<Record> {
     if !std::mem::take(&mut membership.changed) {
         return None;
@@ -487,8 +492,9 @@ fn take_change(group: &GroupId, membership: &mut Membership) -> Option<Record> {
     Some(records::of_group(group, stored))
 }
 
-/// Rebuilds a commit's Kafka member id from its consumer name and instance suffix. This is the
-/// inverse of [`split`].
+/// Rebuilds the Kafka member id from the two fields in which an offset commit carries it:
+/// `consumer`, the member's name, and `instance`, an optional suffix that distinguishes the
+/// processes of a static member. This is the inverse of [`split`].
 fn kafka_member_id(commit: &CommitOffset) -> Option<ConsumerId> {
     let name = commit.consumer.as_ref()?;
     match &commit.instance {

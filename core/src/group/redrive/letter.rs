@@ -28,13 +28,14 @@ const ADDED_HEADERS: [&str; 9] = [
     ID_HEADER,
 ];
 
-/// A dead letter of a given queue.
+/// A record in a dead-letter topic that is a copy of a failed job. The job belongs to the work
+/// queue (a group and a topic) that was passed to `Letter::of`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Letter {
     /// The reason for the job's last failure.
     pub reason: String,
-    /// The number of attempts.
+    /// The number of times that the job was attempted before it was dead-lettered.
     pub attempts: u32,
     /// The Kafka-specific attributes, if a Kafka client wrote the record. The code that reads the
     /// stored batch sets this field.

@@ -1,11 +1,13 @@
-//! Requests that list a queue's open jobs, or end their backoff.
+//! Requests that list a work queue's open jobs, or that retry failed jobs without waiting for their
+//! backoff. A job is open from its first delivery until it is finished.
 
 pub use pubsub_api::work::{JobId, JobState};
 
 use crate::wire::work::OpenJob;
 use serde::{Deserialize, Serialize};
 
-/// An operation on a group's open jobs in one topic.
+/// An operation on a group's open jobs in one topic. A job is open from its first delivery until it
+/// is finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOperation {
@@ -23,7 +25,8 @@ pub enum JobOperation {
     Retry(Option<Vec<JobId>>),
 }
 
-/// An open job, as its coordinator reports it.
+/// An open job, as the group's coordinator reports it. A job is open from its first delivery until
+/// it is finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobReport {

@@ -85,8 +85,9 @@ impl Disk {
         assert!(write.high_watermark <= write.log_end);
     }
 
-    /// Simulates compaction by replacing committed batches with gap batches. `dead` is a bit mask
-    /// that selects the batches to replace, by base offset modulo 64.
+    /// Simulates compaction by replacing committed batches with gap batches, which span the same
+    /// offsets but have no records. `dead` is a bit mask that selects the batches to replace, by
+    /// base offset modulo 64.
     fn compact(&mut self, high_watermark: Offset, dead: u64) {
         self.high_watermark = self.high_watermark.max(high_watermark);
         let mut left: Vec<Batch> = Vec::new();
@@ -268,8 +269,10 @@ impl World {
         world
     }
 
-    /// Disables keep-alives. With few partitions, keep-alives would soon deliver any update that
-    /// the leader failed to send, and would hide that bug from the test.
+    /// Disables keep-alives, the empty replication requests that a leader sends periodically. Each
+    /// keep-alive carries the state of one partition, and the partitions take turns. With few
+    /// partitions, keep-alives would soon deliver any update that the leader failed to send, and
+    /// would hide that bug from the test.
     pub(super) fn without_keep_alives(mut self) -> Self {
         self.keep_alives = false;
         for machine in self
@@ -372,7 +375,8 @@ impl World {
         self.edit(|image| edit_part(image, index, change));
     }
 
-    /// Moves the leadership as the controller does.
+    /// Makes the broker `leader` the leader of partition 0 in a new leader epoch, as the controller
+    /// would.
     pub(super) fn elect(&mut self, leader: u32) {
         self.edit_part(0, |entry| {
             entry.leader = Some(BrokerId(leader));
@@ -462,8 +466,9 @@ impl World {
                 },
                 Action::AlterIsr(alter) => self.packets.push(Packet::Alter(alter)),
                 Action::Alarm { id, .. } => self.alarms.push(id),
-                // These simulated brokers report a version that does not support notices, so none
-                // may be sent. Log comparison is tested in the simulator.
+                // A notice is a one-way message that replicas use to compare their logs after a
+                // restart. The brokers in these tests report a version that does not support
+                // notices, so they must never send one. The simulator tests log comparison instead.
                 Action::Notify { .. } => panic!("{action:?}"),
                 Action::RecordsLost { .. } => self.alarms.push(crate::invariants::Invariant::R7),
             }
@@ -473,8 +478,10 @@ impl World {
         }
     }
 
-    /// Checks R2 and R3 after every step. The test keeps a reference log of all committed records.
-    /// A leader may only extend that log, and each replica's readable records must match it.
+    /// Checks after every step that replicas agree on the committed records (R2), and that
+    /// committed offsets are never reused (R3). The test keeps a reference log of all committed
+    /// records. A leader may only extend that log, and each replica's readable records must match
+    /// it.
     fn check(&mut self, id: u32) {
         let node = &self.nodes[&id];
         for (partition, view) in &node.views {
@@ -522,7 +529,8 @@ impl World {
         (1..=3).for_each(|id| self.learn(id));
     }
 
-    /// Appends and flushes, and returns the ticket.
+    /// Appends a batch to partition 0 on broker `id`, and flushes it. Returns the ticket, which is
+    /// the id that identifies the response to the append.
     pub(super) fn publish(&mut self, id: u32, batch: Batch, acks: Acks) -> u64 {
         let ticket = self.append(id, part(0), batch, acks);
         self.step(id, Input::Flush { now_ms: 5 });

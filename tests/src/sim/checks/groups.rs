@@ -34,7 +34,8 @@ impl GroupChecks {
     /// Processes newly committed records of the internal topic that stores the group's state.
     ///
     /// # Errors
-    /// G1 or G3.
+    /// Fails if a partition has two owners, or if the group epoch or a committed offset decreases
+    /// (G1). Also fails if a partition is not assigned to a member of the group (G3).
     pub fn committed(&mut self, extended: &Extended) -> Checked {
         for record in extended.batches.iter().flat_map(Batch::records) {
             let Ok(key) = std::str::from_utf8(record.key.unwrap_or_default()) else {
@@ -103,7 +104,7 @@ impl GroupChecks {
         Ok(())
     }
 
-    /// Returns the committed offset of a partition, or −1.
+    /// Returns the committed offset of a partition, or −1 if no offset has been committed.
     pub fn position_of(&self, partition: TopicPartition) -> i64 {
         self.positions.get(&partition).copied().unwrap_or(-1)
     }
@@ -111,8 +112,8 @@ impl GroupChecks {
     /// Checks an offset commit that was acknowledged to a member.
     ///
     /// # Errors
-    /// G2 if the offset is not committed to the log. G1 if the member no longer owned the
-    /// partition.
+    /// Fails if the offset is not committed to the log (G2), or if the member no longer owned the
+    /// partition (G1).
     pub fn acknowledged(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! Taking jobs, acknowledging them, and their dead letters.
+//! The work queue operations of the model-based test: taking jobs, acknowledging them, and checking
+//! their dead letters.
 
 use super::operation::{Protocol, Verdict};
 use super::record::Expected;
