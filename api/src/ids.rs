@@ -59,13 +59,14 @@ number!(
 pub struct Start {
     /// The number of starts on that volume, including this one.
     pub boot: u64,
-    /// The id of the process.
+    /// A unique id that the broker process generates each time it starts. It is not the operating
+    /// system's process id.
     pub run_id: RunId,
 }
 
 impl Start {
-    /// Returns whether this start is `known` itself or a later start. If not, the volume was rolled
-    /// back to an older copy.
+    /// Returns whether this start is `known` (a start that was recorded earlier for the same
+    /// volume) or a later start. If it is neither, the volume was rolled back to an older copy.
     pub fn follows(&self, known: Self) -> bool {
         self.boot > known.boot || *self == known
     }

@@ -14,12 +14,13 @@ use tokio::process::{Child, Command};
 pub(crate) enum Kind {
     /// Pubsub, as started by `pubsub local`.
     Pubsub,
-    /// NATS JetStream, which acknowledges from memory unless it is configured to sync.
+    /// NATS JetStream. By default it acknowledges messages before they are synced to disk.
     Nats {
         /// Whether each message is synced before it is acknowledged.
         sync: bool,
     },
-    /// Kafka. All in-sync replicas acknowledge each append, by default from memory.
+    /// Kafka. All in-sync replicas acknowledge each append. By default they do so before the append
+    /// is synced to disk.
     Kafka {
         /// Whether each append is synced to disk. Kafka configures this per topic, so the same
         /// cluster is used for runs with and without syncing.

@@ -2,11 +2,11 @@
 //! index, and which record of a key is the newest.
 //!
 //! The index reads a log with two cursors. The first cursor reads up to the last stable offset, and
-//! indexes every record that was not aborted. The second cursor continues to the high watermark,
-//! and indexes only non-transactional records. It ensures that an open transaction cannot hide a
-//! later publish that was already acknowledged.
+//! indexes every record that was not aborted. An open transaction stops that cursor, which would
+//! hide later publishes that were already acknowledged. A second cursor therefore continues to the
+//! high watermark, and indexes only non-transactional records.
 //!
-//! Records can therefore be indexed out of order. If a key has two entries, the entry with the
+//! As a result, records can be indexed out of order. If a key has two entries, the entry with the
 //! higher offset is kept.
 
 pub use pubsub_api::lookup::check_key;
@@ -72,7 +72,8 @@ impl Progress {
     /// for each record that must be indexed.
     ///
     /// # Errors
-    /// Fails like [`Batch::plain`]. The progress then ends before the failed batch.
+    /// Fails if a batch is malformed or cannot be decompressed, as [`Batch::plain`] does. The
+    /// progress then ends before that batch.
     pub fn read(
         &mut self,
         view: &ReplicaView,
@@ -119,7 +120,7 @@ impl Progress {
 /// Calls `found` for each keyed record of a stored batch.
 ///
 /// # Errors
-/// Fails like [`Batch::plain`].
+/// Fails if the batch is malformed or cannot be decompressed, as [`Batch::plain`] does.
 pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<(), BatchError> {
     let visited = batch.thinned(|record| {
         if let Some(key) = record.key {

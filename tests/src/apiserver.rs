@@ -242,7 +242,8 @@ impl ApiServer {
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
 
-    /// Returns the directory of logs.
+    /// Returns the temporary directory of this API server. The operators' logs are written below
+    /// it.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -253,7 +254,7 @@ impl ApiServer {
 pub struct Space {
     /// The API server.
     pub server: &'static ApiServer,
-    /// The test's connection.
+    /// The test's own Kubernetes API client.
     pub client: kube::Client,
     /// The namespace.
     pub name: String,
@@ -298,8 +299,8 @@ impl Space {
         Ok(())
     }
 
-    /// Waits until the condition `type_` of the Topic `name` has the given status and reason, and
-    /// describes the Topic's current generation.
+    /// Waits until the condition `type_` of the Topic `name` has the given status and reason. The
+    /// condition's `observedGeneration` must also equal the Topic's current generation.
     pub async fn until(&self, name: &str, type_: &str, status: &str, reason: &str) -> Topic {
         let what = format!("{type_} of {name} is {status} because of {reason}");
         eventually(&what, 3 * TOPIC_DEADLINE, async || {
@@ -475,10 +476,11 @@ impl Operator {
         Self::start(space, name, &cluster.urls(), extra)
     }
 
-    /// Runs `pubsub-operator release` for a namespace.
+    /// Runs `pubsub-operator release` for a namespace. That command removes the operator's
+    /// finalizer from all objects.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     pub async fn release(space: &Space, name: &str) {
         let mut command = tokio::process::Command::new(binary("pubsub-operator"));
         let command = command

@@ -341,8 +341,8 @@ fn inodes(table: &str) -> HashMap<(&str, &str), &str> {
     lines.collect()
 }
 
-/// Finds a connection by both of its addresses, because connections to different destinations may
-/// share a local port.
+/// Returns the inode of the socket that connects `local` to `remote`. Both addresses are needed,
+/// because connections to different destinations may share a local port.
 fn inode<'a>(
     inodes: &HashMap<(&str, &str), &'a str>,
     local: SocketAddr,

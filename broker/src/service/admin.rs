@@ -41,10 +41,11 @@ const COMMITTED_WAIT: Duration = Duration::from_secs(5);
 type Results = Vec<ServiceResult<Applied>>;
 
 impl Service {
-    /// Creates a topic that has no owner, unless it exists with the same settings.
+    /// Creates a topic that has no owner (no Kubernetes `Topic` resource manages it). Succeeds
+    /// without a change if the topic already exists with the same settings.
     ///
     /// # Errors
-    /// As [`Service::change`].
+    /// Fails if the change was rejected or its outcome is unknown, as [`Service::change`] does.
     pub(crate) async fn create_topic(
         &self,
         cx: &Context,
@@ -80,7 +81,7 @@ impl Service {
     /// afterwards. Nothing is changed.
     ///
     /// # Errors
-    /// See [`Service::change`].
+    /// Fails if [`Service::change`] would reject the change, judging by this broker's image.
     pub(crate) async fn check_change(
         &self,
         cx: &Context,
@@ -287,10 +288,11 @@ impl Service {
             {
                 Some(Feature::LargeRecords)
             }
-            // With `Feature::Rebalancing`, the cluster metadata can record that replicas were
-            // placed manually. These changes also work without that feature, so request it only if
-            // it can be enabled immediately. Otherwise the change would have to wait for the
-            // feature, or enabling the feature would prevent the rollback of an upgrade.
+            // These changes place replicas or leaders manually. The cluster metadata can record a
+            // manual placement only with `Feature::Rebalancing`, but the changes also work without
+            // that feature. Require the feature only if the cluster can enable it immediately,
+            // which means that all brokers are alive and support it, and that there is no upgrade
+            // that might have to be rolled back.
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
@@ -531,7 +533,8 @@ fn audit_entry(change: &Change) -> AuditEntry {
     AuditEntry { action, resource }
 }
 
-/// Returns whether nothing was changed and a retry may succeed.
+/// Returns whether an error is temporary: the failed attempt definitely changed nothing, and a
+/// retry may succeed.
 fn is_transient(error: &ServiceError) -> bool {
     error.0.ambiguous == Some(false)
         && matches!(

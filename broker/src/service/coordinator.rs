@@ -40,8 +40,9 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Returns the request that acquires or renews this consumer's membership. `held` overrides the
-    /// consumer's own `member_epoch`.
+    /// Builds the request that acquires or renews this consumer's membership. `held` is the
+    /// member's epoch and the partitions that it owns. If `held` is `None`, the request uses the
+    /// epoch in `self.member_epoch`, if there is one.
     pub(super) fn join(
         &self,
         topic: &Topic,
@@ -71,7 +72,8 @@ impl Identity {
 /// Validates an instance id, which distinguishes consumers that share a name.
 ///
 /// # Errors
-/// 422 with the location of the field.
+/// 422 if the id is empty, is too long, or has an invalid character. The error names `place` as the
+/// part of the request that holds the id.
 pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=INSTANCE_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain) {
@@ -166,7 +168,7 @@ pub(super) fn coordinator_deadline() -> Instant {
 }
 
 impl Service {
-    /// Asks a group's coordinator for its state.
+    /// Requests a group's description from the group's coordinator.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
         let request = requests::describe(group.clone(), false);
         self.group(request, coordinator_deadline()).await

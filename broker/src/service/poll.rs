@@ -38,7 +38,8 @@ pub(crate) struct From {
 }
 
 impl From {
-    /// Parses `12` (every partition) or `0:12,3:7`.
+    /// Parses either one offset for all partitions, such as `12`, or a list of `partition:offset`
+    /// pairs, such as `0:12,3:7`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Ok(all) = text.parse() {
             return Some(Self {
@@ -186,7 +187,8 @@ impl Poll<'_> {
         let reply = if self.wanted.who.reader == Reader::Anonymous
             && self.service.has_lost_coordinators()
         {
-            // An anonymous reader has no committed offsets to look up.
+            // The coordinators are unreachable, but an anonymous reader (one with neither a group
+            // nor a consumer id) does not depend on them. Continue without committed offsets.
             None
         } else if given {
             // The reader gave a start offset, so its committed offset is needed only for the

@@ -44,7 +44,8 @@ const REAUTHORIZE_MS: u64 = 2_000;
 pub(crate) struct Delivery {
     pub(crate) topic: TopicName,
     pub(crate) jobs: Vec<Job>,
-    /// The rest of the coordinator's response.
+    /// The coordinator's response, with the receipts of the jobs, the rejected receipts and the
+    /// acknowledgement timeout.
     pub(crate) worked: Worked,
     pub(crate) lease: Lease,
 }
@@ -220,8 +221,9 @@ fn within(
     Ok(number)
 }
 
-/// Parses the receipts in `done`, `retry`, `dead`, `renew` and `back`, along with the reason and
-/// the delay.
+/// Parses a worker's acknowledgements. `all` holds the request's lists of receipts, in the order
+/// `done`, `retry`, `dead`, `renew`, `back`. `reason` is the failure reason, and `delay_ms` is the
+/// delay before a retry.
 fn parse_verdicts(
     all: [Vec<String>; 5],
     reason: Option<String>,
@@ -363,7 +365,8 @@ impl Taking {
                     || self.service.broker.is_stopping()
                     || respond.is_closed();
                 if !is_over {
-                    // Without a pause, the same unreadable records would be taken again at once.
+                    // Jobs whose records could not be read were just returned to the queue. Without
+                    // a pause, the next iteration would take the same jobs again at once.
                     if has_unread {
                         tokio::time::sleep(UNREAD_PAUSE).await;
                     }

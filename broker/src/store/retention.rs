@@ -1,8 +1,10 @@
 //! Finds the part of a log that exceeds its topic's size or age limit.
 //!
-//! Most extents are either deleted or retained as a whole, which is decided from the catalog alone.
-//! Only the extent that contains the boundary between deleted and retained batches is read from its
-//! segment. Within that extent, record data is read only for the batches that will be deleted.
+//! The catalog describes a log as a list of extents, which are ranges of consecutive batches in one
+//! segment. Most extents are either deleted or retained as a whole, which is decided from the
+//! catalog alone. Only the extent that contains the boundary between deleted and retained batches
+//! is read from its segment. Within that extent, record data is read only for the batches that will
+//! be deleted.
 
 use super::catalog::{self, Extent};
 use super::error::StoreError;
@@ -39,8 +41,9 @@ pub(crate) struct Kept {
 pub(crate) struct Expired {
     /// The new log start, if it is later than the current one.
     pub(crate) to: Option<Offset>,
-    /// The timestamp of the next records to expire by age, in milliseconds since 1970. `None` if no
-    /// record is retained or the scan ended early.
+    /// The timestamp that determines when the age limit next deletes records, in milliseconds since
+    /// the Unix epoch. It is taken from the first retained batch or extent. `None` if no record is
+    /// retained, or if the scan stopped after `STEPS_MAX` steps.
     pub(crate) oldest_ms: Option<i64>,
 }
 
@@ -49,7 +52,8 @@ struct Scan {
     kept: Kept,
     log_start: Offset,
     log_end: Offset,
-    /// The bytes from the next batch to the log's end.
+    /// The total size in bytes of the batches that the scan has not passed yet, up to the end of
+    /// the log.
     bytes: u64,
     steps: usize,
     found: Expired,
@@ -182,9 +186,9 @@ pub(super) fn expired(
             .range(..head_first(log))
             .map(|stored| stored.row.bytes)
             .sum();
-        // Limit the size read from the replica's database row to the size known in memory.
-        // Corruption could have reverted the row to an older version, which would still have a
-        // valid checksum.
+        // `extent_bytes` was read from the replica's database row. Corruption could have reverted
+        // that row to an older version with a larger size, which would still have a valid checksum.
+        // So use at most the size that is known in memory.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
             ..Scan::new(log, kept)

@@ -212,7 +212,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Splits an extent; `None` if `at` lies inside a batch.
+    /// Splits an extent (a range of consecutive batches in one segment) into the part before offset
+    /// `at` and the part from `at` on. Returns `None` if no batch starts exactly at `at`.
     pub(super) fn split(
         &self,
         partition: TopicPartition,
@@ -242,7 +243,8 @@ impl Segments {
         if end < side.end {
             bytes = bytes.max(extent.estimated(side).bytes);
         }
-        // An extent of zero bytes would make its segment appear empty.
+        // Give the other side at least one byte, because an extent of zero bytes would make its
+        // segment appear empty.
         let rest = extent.bytes.saturating_sub(bytes).max(1);
         let (left, right) = if reads_left {
             (bytes, rest)

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for another broker to send its copy.
+/// The timeout for fetching another broker's copy of a corrupt batch.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of bytes requested at a time.
+/// The number of bytes of batches that a repair requests from another broker at a time.
 const REQUEST_BYTES: usize = 1 << 20;
 /// Pause before a failed repair is retried, unless more corruption is found.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -57,7 +57,8 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     cancel.run_until_cancelled(rounds).await.unwrap_or(Ok(()))
 }
 
-/// Attempts each known repair once, and returns those that failed.
+/// Attempts once to repair each batch that is known to be corrupt. Returns the partition and offset
+/// of each batch that could not be repaired.
 async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     let store = &broker.inner.store;
     let report = || {
@@ -82,8 +83,9 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
         }
     }
 
-    // Scrub the whole of each affected segment, because a corrupt page usually holds batches of
-    // several extents.
+    // Scrub (read and verify) all batches of each segment in which a batch was repaired. A corrupt
+    // SQLite page usually holds several batches, so other batches in that segment may be corrupt
+    // too.
     for segment in segments {
         if let Err(error) = store.scrub_segment(segment).await {
             tracing::debug!(segment, %error, "a segment could not be scrubbed");
@@ -162,7 +164,9 @@ fn topic_name(image: &Image, partition: TopicPartition) -> Option<&str> {
         .map(|topic| topic.name.as_str())
 }
 
-/// Reports a repair that keeps failing.
+/// Handles a failed repair of the batch at `offset`. Once the repair has been failing for
+/// `FAILURE_TIMEOUT`, logs an error. From then on, also returns an error if the batch is
+/// uncommitted, this broker is the leader, and another in-sync replica could take over.
 fn escalate(
     broker: &Broker,
     partition: TopicPartition,

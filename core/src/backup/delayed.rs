@@ -30,8 +30,9 @@ pub fn delayed_page(
     let mut page = DelayedPage::default();
     page.end = id(log.end);
     page.next = read_end.map(id).or(cursor_after(partition));
-    // Report all entries before the start of the log as removed. This is correct because the log is
-    // trimmed only up to the first delayed record that is still pending.
+    // Report all offsets below the log start as removed, which means that their delayed records are
+    // no longer pending. This is correct because the log is trimmed only up to the first delayed
+    // record that is still pending.
     page.removed.push((id(0), id(log.start)));
 
     let delivery = |topic, offsets: &[Offset], offset| {
@@ -81,7 +82,8 @@ fn delayed(id: u64, topic: String, wait: &Wait, record: &Record<'_>) -> DelayedB
 /// records. Each record keeps its due time, and is due immediately if that time has passed.
 ///
 /// # Errors
-/// See [`ImportError`].
+/// Returns an [`ImportError`] if the import has too many batches, an invalid batch, or a sequence
+/// number that is too large.
 pub fn delayed_import_batch(
     import: &DelayedImport,
     to: TopicPartition,
@@ -122,8 +124,8 @@ pub fn delayed_import_batch(
         ));
     }
     // Derive the producer id from the target partition and the backup, instead of accepting an id
-    // from the client. Otherwise a client could use the producer id of an import into another
-    // topic.
+    // from the client. Otherwise a client could choose the producer id that an import into another
+    // topic uses, and interfere with that import.
     let name = Sha256::digest(serde_json::to_vec(&(to, &import.backup)).expect("plain data"));
     let id = uuid::Uuid::from_slice(&name[..16]).expect("sixteen bytes");
     builder.producer(Producer {

@@ -1,10 +1,14 @@
-//! The record formats of the internal topic.
+//! The record formats of `__later`, the internal topic that stores delayed records until they are
+//! due.
 //!
-//! A `wait` record holds delayed records as one plain batch, and its headers give their destination
-//! and due time. An `intent` record lists the offsets of `wait` records that are about to be
-//! published together. A `done` record lists the offsets of `wait` records that were published,
-//! cancelled or dropped. A `barrier` record is empty. Brokers ignore unknown keys and fields.
-//! Release 0.2.0 supports neither intents nor ids.
+//! A `wait` record holds delayed records as one uncompressed batch, and its headers give their
+//! destination and due time. An `intent` record lists the offsets of `wait` records that are about
+//! to be published together. A `done` record lists the offsets of `wait` records that were
+//! published, cancelled or dropped. A `barrier` record is an empty record that a new leader
+//! appends.
+//!
+//! Brokers ignore records with unknown keys, and unknown fields. Brokers of release 0.2.0 support
+//! neither `intent` records nor the `id` field of `wait` records.
 
 use crate::ids::{At, Offset, TopicId, TopicPartition};
 use crate::limits::{DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, DELAY_MS_MAX};
@@ -35,23 +39,27 @@ pub struct Wait {
     pub keyed_among: Option<u32>,
     /// The delay in milliseconds, counted from [`Wait::since_ms`].
     pub delay_ms: u64,
-    /// When the delay began, in milliseconds since the Unix epoch. Set for records that are due at
-    /// an absolute time, and for moved records. Otherwise the delay begins at the record's
-    /// timestamp.
+    /// When the delay began, in milliseconds since the Unix epoch. Set if the records are due at an
+    /// absolute time, or if the `wait` record was moved to the end of the log. If it is `None`, the
+    /// delay begins at the `wait` record's timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<i64>,
-    /// The offset from which the records were moved. This record supersedes the one at that offset.
+    /// Set only if this `wait` record is a copy of an earlier one that was moved to the end of the
+    /// log. Holds the offset of the earlier record, which this record replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instead_of: Option<Offset>,
-    /// The id of the publish request; see [`Wait::id_of`].
+    /// The id of the publish request that stored the delayed records. If it is `None`,
+    /// [`Wait::id_of`] derives an id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<Uuid>,
-    /// The offset of the records before their first move. It orders records that are due at the
-    /// same time.
+    /// Set only if this `wait` record was moved to the end of the log. Holds the offset that the
+    /// record had before its first move. Records that are due at the same time are ordered by this
+    /// original offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Offset>,
-    /// The intent of the unfinished delivery that included these records when they were moved, if
-    /// any. It is copied here because the original `intent` record may be trimmed from the log.
+    /// Set only if this `wait` record was moved to the end of the log while a delivery of its
+    /// records was unfinished. Holds that delivery's parameters. They are copied here because the
+    /// original `intent` record may be trimmed from the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Intent>,
 }
@@ -59,7 +67,7 @@ pub struct Wait {
 /// When records are to be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schedule {
-    /// This many milliseconds after they are stored.
+    /// Deliver the records this many milliseconds after they are stored.
     After(u64),
     /// At an absolute time.
     At {
@@ -125,14 +133,16 @@ impl Wait {
     }
 }
 
-/// The parameters that, together with the records, determine the batches of one delivery. They
-/// allow any leader to repeat the delivery.
+/// The parameters for publishing one group of due records (a delivery). Together with the records,
+/// they fully determine the published batches. If the leader changes during a delivery, the new
+/// leader can therefore publish identical batches, which the destination deduplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The idempotent producer that publishes the records.
     pub producer: Uuid,
-    /// The producer epoch. Each delivery uses a higher epoch than the previous one, and starts at
-    /// sequence 0 in every partition.
+    /// The producer epoch. Each delivery (one group of due records that are published together)
+    /// uses a higher epoch than the previous delivery. Its sequence numbers start at 0 in every
+    /// partition.
     pub epoch: u16,
     /// The topic's partition count; 0 if the topic was not known.
     pub partitions: u32,
@@ -146,20 +156,23 @@ pub struct Intent {
 pub struct Claim {
     /// The destination partition.
     pub to: TopicPartition,
-    /// How the records are published.
+    /// The producer and partitioning parameters with which the delayed records are published.
     pub intent: Intent,
-    /// The offsets of the claimed `wait` records.
+    /// The offsets of the `wait` records whose delayed records are about to be published.
     pub offsets: Vec<Offset>,
 }
 
-/// A `wait` record that must be appended again at the end of the log.
+/// A pending `wait` record that must be copied to the end of the log, so that the log can be
+/// trimmed past the record's current offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The current offset of the `wait` record.
     pub offset: Offset,
-    /// See [`Wait::origin`].
+    /// The offset that the `wait` record had before its first move. The copy stores it in
+    /// [`Wait::origin`].
     pub origin: Offset,
-    /// See [`Wait::intent`].
+    /// The parameters of the unfinished delivery that includes the records, if there is one. The
+    /// copy of the `wait` record stores them in [`Wait::intent`].
     pub intent: Option<Intent>,
 }
 
@@ -168,11 +181,11 @@ pub struct Move {
 pub struct Waiting {
     /// The destination and schedule.
     pub wait: Wait,
-    /// See [`Wait::id_of`].
+    /// The id of the publish request that stored the records, as returned by [`Wait::id_of`].
     pub id: Uuid,
     /// When the `wait` record was appended, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// The records, as one plain batch.
+    /// The delayed records, as one uncompressed batch in Pubsub's own format.
     pub records: Batch,
 }
 
@@ -192,21 +205,22 @@ impl Waiting {
     }
 }
 
-/// A parsed record of the internal topic.
+/// A parsed record of `__later`, the internal topic that stores delayed records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// Delayed records were stored.
+    /// A `wait` record, which stores delayed records until they are due.
     Wait(Wait),
-    /// Records are about to be published.
+    /// An `intent` record. The delayed records that it lists are about to be published.
     Intent(Claim),
-    /// The records at these offsets are no longer pending.
+    /// A `done` record. The `wait` records at these offsets were published, cancelled or dropped.
     Done(Vec<Offset>),
     /// A record without effect, or one that only a later version understands.
     Other,
 }
 
 impl Entry {
-    /// Parses a record.
+    /// Parses a record of the internal topic that stores delayed records. An unknown or malformed
+    /// record becomes `Other`.
     pub fn of(record: &Record<'_>) -> Self {
         let read = match record.key {
             Some(WAIT) => serde_json::from_slice(record.headers).map(Self::Wait),
@@ -218,10 +232,10 @@ impl Entry {
     }
 }
 
-/// Returns the delayed records that a record of the internal topic holds.
+/// Returns the batch of delayed records that is stored in the value of a `wait` record.
 ///
 /// # Errors
-/// See [`BatchError`].
+/// Returns a [`BatchError`] if the value is not a valid batch.
 fn waiting_in(record: &Record<'_>) -> Result<Batch, BatchError> {
     Batch::decode(Bytes::copy_from_slice(record.value))
 }
@@ -232,12 +246,14 @@ pub(super) fn count_in(record: &Record<'_>) -> u32 {
     count.map_or(1, |bytes| u32::from_le_bytes(*bytes))
 }
 
-/// Returns whether a batch for the internal topic adds delayed records.
+/// Returns whether a batch for the internal topic `__later` contains a `wait` record, and therefore
+/// adds delayed records.
 pub fn adds(batch: &Batch) -> bool {
     batch.is_plain() && batch.records().any(|record| record.key == Some(WAIT))
 }
 
-/// Adds a `wait` record to `to`. `records` is one encoded plain batch.
+/// Adds a `wait` record to `to`. `records` holds the delayed records, encoded as one uncompressed
+/// batch in Pubsub's own format.
 pub fn push_wait(to: &mut BatchBuilder, wait: &Wait, records: &[u8]) {
     let headers = serde_json::to_vec(wait).expect("plain data");
     to.push(Some(WAIT), &headers, ValueKind::Bytes, records);
@@ -262,8 +278,8 @@ pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
     Some(built(builder))
 }
 
-/// Returns the batch that appends pending records again at the end of the log. For each element of
-/// `moves`, `waiting` holds the records that were read at its current offset.
+/// Returns a batch that moves pending `wait` records to the end of the log, by appending copies of
+/// them. `waiting[i]` must be the record that was read at `moves[i].offset`.
 pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
     let mut builder = BatchBuilder::new();
     for (
@@ -287,7 +303,7 @@ pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
     built(builder)
 }
 
-/// Returns the batch with an `intent` record for each claim.
+/// Returns a batch that has one `intent` record for each element of `claims`.
 pub fn intents(claims: &[Claim]) -> Batch {
     let mut builder = BatchBuilder::new();
     for claim in claims {
@@ -313,8 +329,8 @@ pub fn done(offsets: &[Offset], stored: Option<Stored>) -> Batch {
     built(builder)
 }
 
-/// Where a delivery stored its records. This is kept in the headers of the `done` record, because
-/// backups need it.
+/// The topic and offset at which delayed records were stored when they were delivered. This is kept
+/// in the headers of the `done` record, because backups need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     /// The destination topic.

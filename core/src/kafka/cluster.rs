@@ -169,9 +169,11 @@ impl DeleteRecords {
 /// The type of a leader election, which determines which replica may become leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
-    /// The first replica, if it is in sync.
+    /// The preferred replica (the first in the partition's replica list) may become leader, if it
+    /// is in sync.
     Preferred,
-    /// Any live replica, if the partition has no leader.
+    /// If the partition has no leader, any live replica may become leader, even one that is out of
+    /// sync.
     Unclean,
 }
 

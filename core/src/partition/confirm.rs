@@ -25,7 +25,8 @@ impl Leading {
         is_unproven && self.may_lead_next(id)
     }
 
-    /// Returns the number of the newest request that a follower has accepted, or 0 for none.
+    /// Returns the number of the newest replication request that follower `id` has accepted from
+    /// this leader, or 0 if it has accepted none.
     fn proved_by(&self, id: BrokerId) -> u64 {
         let progress = self.followers.get(&id);
         progress.map_or(0, |progress| progress.proved)
@@ -65,8 +66,8 @@ impl Leading {
 }
 
 impl Replicas {
-    /// Starts a leadership confirmation. Responds immediately if this broker does not lead in that
-    /// epoch.
+    /// Starts confirming that this broker is still the leader of `partition` in `epoch`. If the
+    /// broker already knows that it is not, responds immediately with `leads: false`.
     pub(super) fn confirm(
         &mut self,
         ticket: Ticket,

@@ -189,7 +189,8 @@ fn the_rate_that_is_shown_is_the_recent_average() {
     }
 }
 
-/// The probability of each fault at every exchange of reports.
+/// The probabilities of two faults each time the brokers exchange usage reports: that a report is
+/// lost, and that a broker restarts.
 #[derive(Clone, Copy, Default)]
 struct Faults {
     loss: f64,

@@ -23,12 +23,14 @@ pub(super) const OTHER_CLUSTER: &str = "OtherCluster";
 pub(super) struct Wanted {
     /// The wanted number of brokers. 0 stops all brokers without removing any from the cluster.
     pub(super) brokers: u32,
-    /// The number of founding voters. The operator treats every broker up to this id as a voter,
-    /// even a broker that has temporarily lost its vote.
+    /// The number of voters that the cluster was created with. Those voters have the ids 1 to
+    /// `founders`. The operator always treats them as voters, even one that has temporarily lost
+    /// its vote.
     pub(super) founders: u32,
 }
 
-/// The observed state. All numbers in sets are broker ids.
+/// The observed state of the StatefulSet and of the Pubsub cluster. The sets `pods` and `claims`
+/// hold broker ids.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     /// The StatefulSet's replica count.
@@ -73,8 +75,9 @@ pub(super) enum Step {
     Done,
 }
 
-/// Returns the replica count for a StatefulSet that is new or stopped. It includes every broker
-/// that might hold records.
+/// Returns the replica count with which to start a StatefulSet that is new or stopped. The count
+/// exceeds `wanted` if further brokers still have a pod or a volume claim, because those brokers
+/// might hold records.
 pub(super) fn starting_count(wanted: u32, pods: &BTreeSet<u32>, claims: &BTreeSet<u32>) -> u32 {
     if wanted == 0 {
         return 0;
@@ -86,7 +89,7 @@ pub(super) fn starting_count(wanted: u32, pods: &BTreeSet<u32>, claims: &BTreeSe
     count
 }
 
-/// Returns the next step.
+/// Returns the next step towards the wanted number of brokers, given the observed state.
 pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     if wanted.brokers == 0 {
         return match (seen.replicas, seen.pods.len()) {
@@ -185,9 +188,9 @@ fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen
     })
 }
 
-/// Returns a refusal if too few of the staying brokers are active to start a drain. Such a drain
-/// would lower the replication factor of the internal topics, which hold group offsets and delayed
-/// records.
+/// Returns a refusal if a drain is about to start, but too few of the brokers that stay in the
+/// cluster are active. With too few active brokers, the drain would lower the replication factor of
+/// the internal topics, which hold group offsets and delayed records.
 fn too_few_stay(
     wanted: u32,
     staying: &[&BrokerDescription],

@@ -7,13 +7,14 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::time::Duration;
 
-/// A group on the brokers.
+/// The name under which the brokers know a `Subscription`'s consumer group, and the tenant prefix
+/// in that name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Group {
-    /// Its full name.
+    /// The group's full name, including the tenant prefix.
     pub(super) name: String,
-    /// The tenant prefix that the object's namespace had when the object first configured this
-    /// group.
+    /// The tenant prefix that the `Subscription`'s namespace had when the `Subscription` first
+    /// configured this group.
     pub(super) prefix: String,
 }
 
@@ -23,7 +24,7 @@ const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
 /// time is this old.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
-/// The outcome of a pass.
+/// The outcome of one reconciliation pass over a `Subscription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The settings are applied, and the group's workers can take records.
@@ -34,20 +35,22 @@ pub(super) enum Outcome {
     Polled(Progress),
     /// Manual intervention is needed. Holds a reason and a message.
     Refused(&'static str, String),
-    /// The state is unknown. Holds a reason and a message.
+    /// The group's state on the brokers could not be determined. Holds the reason and the message
+    /// for the `Ready` condition.
     Unknown(&'static str, String),
 }
 
 /// A group's progress in a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// The group on the brokers.
+    /// The group's name and tenant prefix, as the brokers know them.
     pub(super) group: Group,
-    /// The topic's name on the brokers.
+    /// The topic's full name as the brokers know it, including any tenant prefix.
     pub(super) topic: String,
     /// The topic that receives permanently failed records.
     pub(super) dead_letter_topic: String,
-    /// The total lag, if all partitions are known.
+    /// The group's lag, summed over the topic's partitions. `None` if the lag of any partition is
+    /// unknown.
     pub(super) unfinished: Option<u64>,
     /// Whether delivery is paused.
     pub(super) paused: bool,
@@ -57,9 +60,9 @@ pub(super) struct Progress {
     pub(super) retries: u64,
     /// Workers that are waiting for records.
     pub(super) waiting_workers: u64,
-    /// Records that the filter skipped.
+    /// The number of records that the group's filter skipped.
     pub(super) filtered: u64,
-    /// Dead letters of other groups that were skipped.
+    /// The number of dead letters that this group skipped because they had failed in another group.
     pub(super) skipped_dead_letters: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Allocates ports for test processes. A port must still be free when its process restarts.
+//! Allocates ports for test processes. The ports are chosen so that no other socket takes a
+//! process's port while that process is being restarted.
 
 use rand::RngExt;
 use std::collections::BTreeSet;

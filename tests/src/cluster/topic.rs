@@ -68,7 +68,8 @@ pub fn records_of(answer: &Value) -> anyhow::Result<Vec<Stored>> {
     }
 }
 
-/// A topic with one partition, unless it was created with more.
+/// A handle for a topic of the cluster under test. The topic has one partition, unless the test
+/// requested more when it created the topic.
 #[derive(Clone, Debug)]
 pub struct Topic {
     pub name: String,

@@ -73,7 +73,7 @@ impl Load {
         .await;
     }
 
-    /// Stops all workers and returns their history.
+    /// Stops all publishers and readers, and returns the history of their requests.
     pub async fn stop(self) -> Loaded {
         let mut history = History::default();
         self.crew.finish(&mut history).await;
@@ -84,7 +84,8 @@ impl Load {
     }
 }
 
-/// The history of one partition under load.
+/// The recorded requests and responses of a load on one partition, available after the load has
+/// stopped.
 #[derive(Debug)]
 pub struct Loaded {
     history: History,

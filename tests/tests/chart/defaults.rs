@@ -33,8 +33,9 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
     for path in paths {
         let null = ["--set-json", &format!("{path}=null")];
         if path == "auth" {
-            // With `auth` set to null, the default applies, and the chart looks up its Secret in a
-            // live cluster. This test has no cluster, so rendering must fail.
+            // The default for `auth` makes the chart look up a Secret in a live Kubernetes cluster.
+            // Setting `auth` to null restores that default. This test has no cluster, so rendering
+            // must fail.
             assert!(refused(&null).contains("auth.existingSecret is empty"));
         } else {
             assert!(render(&null) == expected, "{path}");
@@ -79,8 +80,9 @@ fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
             "kafka.enabled=true,kafka.outside.enabled=true",
             "ingress.enabled=true,ingress.hosts={a.example}",
         ] {
-            // Set the grace period explicitly, because it is the only default that differs between
-            // the old charts and this one.
+            // The assertion compares the output for the old chart's values with the output for the
+            // current defaults. The grace period is the only default that differs between them, so
+            // set it explicitly in both.
             let args = [
                 "--set",
                 settings,

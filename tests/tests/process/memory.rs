@@ -76,7 +76,8 @@ impl Setup {
         }
     }
 
-    /// Returns a number from `/proc/<pid>/<file>` of a broker.
+    /// Returns the number on the line that starts with `name` in `/proc/<pid>/<file>` of broker
+    /// `id`.
     fn statistic(&self, id: u32, file: &str, name: &str) -> u64 {
         let text =
             std::fs::read_to_string(format!("/proc/{}/{file}", self.cluster.pid(id).unwrap()))

@@ -240,7 +240,8 @@ fn write_standing(
     write_value(out, high_watermark.saturating_sub(next_offset));
 }
 
-/// Returns the headers that describe the partition.
+/// Returns the HTTP response headers with the partition's high watermark, log end offset and leader
+/// epoch.
 pub(crate) fn page_headers(page: &Page) -> [(&'static str, HeaderValue); 3] {
     [
         (HIGH_WATERMARK_HEADER, HeaderValue::from(page.readable_end)),

@@ -1,8 +1,9 @@
 //! The routes that the console uses to log in and out. They do not read request bodies, because
 //! their callers are not authenticated.
 //!
-//! The routes are mounted at the root path, like `/session`, because a browser scopes a cookie to
-//! the directory of the URL that set the cookie.
+//! A browser scopes a cookie to the directory of the URL that set the cookie. The login and logout
+//! routes are therefore directly below `/`, like `/session`, so that their cookies apply to all
+//! routes.
 
 use crate::http::access::cookie;
 use crate::http::access::session::{COOKIE, session_cookie, set_cookie};

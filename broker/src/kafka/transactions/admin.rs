@@ -15,8 +15,9 @@ use pubsub_core::wire::error::ProblemCode;
 
 /// The maximum number of transactional ids of one request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
-/// The maximum number of transaction markers in one request. Processing a marker requires a query
-/// to every coordinator, and Kafka's tools send only one marker per request.
+/// The maximum number of transaction markers in one WriteTxnMarkers request. The limit is low
+/// because processing a marker requires a query to every coordinator. Kafka's tools send only one
+/// marker per request, so they never reach it.
 const MARKERS_MAX: usize = 32;
 
 impl Conversation {
@@ -28,8 +29,9 @@ impl Conversation {
     ) -> Begun {
         let asked = ListTransactions::read(request, v)?;
         let (service, cx) = self.caller();
-        // Clients normally query every broker and merge the results. Clients of the outside port
-        // see only one broker, so on that port the response lists all transactions of the cluster.
+        // Clients normally query every broker and merge the results. The outside port serves
+        // clients that can reach only one address of the cluster, so those clients see only one
+        // broker. On that port, the response therefore lists all transactions of the cluster.
         let all = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let listed = async {
@@ -100,7 +102,8 @@ impl Conversation {
                 for at in
                     Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition)))
                 {
-                    // Only a coordinator may commit a transaction.
+                    // WriteTxnMarkers may only abort a transaction. Reject a commit marker, because
+                    // only the transaction's coordinator may decide to commit.
                     codes.push(if commits || is_too_large {
                         Code::InvalidRequest
                     } else {

@@ -56,7 +56,8 @@ impl KeyIndex {
     /// Returns whether they were saved.
     ///
     /// # Errors
-    /// See [`KeyIndex::save_all`].
+    /// Returns any SQLite error from [`KeyIndex::save_all`]. The unsaved entries then stay in
+    /// memory.
     pub(crate) async fn make_room(&self) -> Result<bool, StoreError> {
         let is_full = self.state.lock().await.unsaved >= KEY_INDEX_UNSAVED_MAX;
         if is_full {
@@ -65,10 +66,10 @@ impl KeyIndex {
         Ok(is_full)
     }
 
-    /// Saves all entries that are in memory.
+    /// Saves the key index entries that are still only in memory, for all partitions.
     ///
     /// # Errors
-    /// An SQLite error; the entries stay in memory.
+    /// Returns any SQLite error. The unsaved entries then stay in memory.
     pub(crate) async fn save_all(&self) -> Result<(), StoreError> {
         let partitions: Vec<_> = self.state.lock().await.logs.keys().copied().collect();
         for partition in partitions {

@@ -27,8 +27,9 @@ pub(in crate::store) struct Replace {
 }
 
 impl Rewriter {
-    /// Applies the changes, unless one of the old batches was deleted or changed. Returns whether
-    /// it applied them.
+    /// Applies all changes in `replace`, or none of them. Returns whether they were applied. They
+    /// are not applied if a batch to be replaced has been deleted or changed in the meantime, or if
+    /// such a batch is in the head while the head is being flushed.
     pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
         let partition = replace.partition;
         let found = self
@@ -70,9 +71,10 @@ impl Rewriter {
         })
     }
 
-    /// Adds to `rewrite` the extents and batches from the first changed batch to the last, with
-    /// `changes` applied. Returns `None` if the log no longer contains one of the batches to be
-    /// changed.
+    /// Plans how to apply `changes` to batches that are stored in segments. Adds to `rewrite` the
+    /// old extents that contain the changed batches, and the new contents of the range from the
+    /// first changed batch to the last. Returns `None` if the log no longer contains one of the
+    /// batches to be changed.
     fn plan(&self, mut rewrite: Rewrite, changes: &Changes) -> Result<Option<Rewrite>, StoreError> {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));
@@ -125,7 +127,8 @@ fn can_replace_in_head(
     draft: &Draft<'_>,
     changes: &Changes,
 ) -> bool {
-    // Batches in the head cannot be replaced while one of its two tables is frozen for a flush. The
+    // The head stores batches in two tables. During a flush to segments, one table is frozen and
+    // the other, active table receives new rows. Batches cannot be replaced during that time. The
     // replacements would go into the active table, but a log's rows in the active table must not
     // have lower offsets than its rows in the frozen table.
     changes.is_empty()
@@ -154,8 +157,10 @@ fn replace_in_head(
         |stored| stored.row.header,
         |old, new| {
             replaced.push(old);
-            // Store no changes to producer state with the replacement row. They were already
-            // written to the table `producer_batch` when the replica's row in `part` was saved.
+            // A row in the head also carries the changes that its batch made to the idempotent
+            // producers' state. Leave those changes empty in the replacement row. They were already
+            // written to the table `producer_batch` when the replica's row in the table `part` was
+            // saved.
             new.map(|row| {
                 Arc::new(
                     transaction

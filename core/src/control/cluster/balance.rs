@@ -111,8 +111,9 @@ fn restarted(partitions: u32) -> Cluster {
     cluster
 }
 
-/// Makes broker 3 the leader of every partition, and returns how long it takes to restore the
-/// balance.
+/// Makes broker 3 the leader of every partition. Returns how long it then takes until each
+/// partition is led by its preferred replica again. Panics if that takes longer than `most`
+/// milliseconds.
 fn time_to_balance(partitions: u32, most: Mono) -> Mono {
     let mut cluster = Cluster::with_partitions(partitions);
     cluster.restart(1);

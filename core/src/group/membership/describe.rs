@@ -1,4 +1,4 @@
-//! Descriptions of a membership for admin tools.
+//! Describes a consumer group's members and their assignments for admin tools.
 
 use super::Membership;
 use crate::Mono;
@@ -8,7 +8,8 @@ use crate::ids::ConsumerId;
 use std::collections::BTreeSet;
 
 impl Membership {
-    /// Returns a member's assigned partitions and its target partitions.
+    /// Returns the partitions that a member is currently assigned, and the partitions that it
+    /// should own once the rebalance is complete (its target assignment in KIP-848).
     pub(super) fn partitions_of(&self, name: &ConsumerId) -> (Partitions, Partitions) {
         let mut assigned = Partitions::new();
         let mut target = Partitions::new();

@@ -1,4 +1,5 @@
-//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. `v` is the request's version.
+//! Encoding and decoding of DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. In this
+//! module, a parameter named `v` is the request's API version.
 
 use crate::control::Extras;
 use crate::control::image::TopicConfig;

@@ -134,9 +134,9 @@ pub(super) async fn is_named(
         )
         .await?;
 
-        // Do not apply the timeout to `promtool` itself, which alone can take longer on a busy
-        // machine. The timeout only limits how long the brokers get to report the fault, so it is
-        // checked afterwards.
+        // `promtool`, which evaluates the alerts, can alone take longer than `timeout` on a busy
+        // machine. The timeout is meant to limit only how long the brokers take to report the
+        // fault. So let `promtool` finish, and check the elapsed time afterwards.
         let checked = alerts.check(world, injection, series).await;
         if checked.is_ok() || started.elapsed() >= timeout {
             return checked.context("no alert names the fault, or one blames a healthy broker");
@@ -144,7 +144,8 @@ pub(super) async fn is_named(
     }
 }
 
-/// Checks the health endpoint and the fault metric of a healthy broker.
+/// Checks that a healthy broker reports the injected fault, both at its health endpoint and in the
+/// metric `pubsub_broker_fault`.
 async fn is_reported(world: &World, injection: &Injection) -> anyhow::Result<()> {
     let witness = injection.witness(world, injection.victim);
     let health = world.get_json(witness, "/healthz/cluster").await?;
@@ -186,7 +187,8 @@ fn is_series_of(entry: &Value, line: &str) -> bool {
 }
 
 /// Returns a violation for each client of the workload that had no successful request in the second
-/// half of a fault. Earlier successes are ignored, because the fault may not have taken effect yet.
+/// half of the time allowed for recovery (`RECOVERY + WORKLOAD_TIMEOUT` from the start of the
+/// fault). Earlier successes are ignored, because the fault may not have taken effect yet.
 pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
     let allowed =
         u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");

@@ -89,8 +89,8 @@ pub(super) fn broker_reaches_only_the_controller(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Creates a topic with two replicas, and returns a partition that the controller has no replica
-/// of.
+/// Creates a topic with a replication factor of two, and returns one of its partitions that has no
+/// replica on the controller.
 fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Flow<TopicPartition> {
     let topic = world.create_topic("pairs", 6, 2, min_isr)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;

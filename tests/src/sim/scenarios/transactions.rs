@@ -14,7 +14,8 @@ fn begin(world: &mut World) -> Flow {
     Ok(())
 }
 
-/// Runs transactions under the `ordinary` mix of random faults.
+/// Runs transactions under the general mix of random faults from `one_ordinary`, such as killed or
+/// paused brokers, network faults and slow disks.
 pub(super) fn transactions_under_faults(world: &mut World) -> Flow {
     under(world, one_ordinary)
 }

@@ -1,4 +1,5 @@
-//! Volumes that are replaced as the manual describes.
+//! Tests the procedure for replacing a broker's volume that `docs/operations/kubernetes.md`
+//! describes.
 
 use super::PAUSE_MAX;
 use crate::{figure, judge, release, topic};
