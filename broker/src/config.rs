@@ -212,7 +212,8 @@ pub struct Config {
     pub http_addr: (IpAddr, u16),
     /// Where the peer listener binds.
     pub peer_addr: (IpAddr, u16),
-    /// An additional address that serves metrics and probes.
+    /// The bind address of an additional listener that serves metrics, and the liveness and
+    /// readiness probes.
     pub probe_addr: Option<(IpAddr, u16)>,
     /// Where the Kafka listener binds.
     pub kafka_addr: Option<(IpAddr, u16)>,
@@ -221,7 +222,9 @@ pub struct Config {
     /// The advertised address of the Kafka listener. With `None`, it is derived from the URL of the
     /// client listener.
     pub kafka_advertised: Option<String>,
-    /// Where the Kafka listener binds for clients that can reach only one address.
+    /// The bind address of an additional Kafka listener, on which the cluster appears as a single
+    /// broker. This listener is for clients that can reach only one address, such as those outside
+    /// Kubernetes.
     pub kafka_outside_addr: Option<(IpAddr, u16)>,
     /// The advertised address of `kafka_outside_addr`. With `None`, it is that port on `localhost`.
     pub kafka_outside_advertised: Option<String>,
@@ -240,26 +243,30 @@ pub struct Config {
     /// If this broker is the only initial voter, how long it waits before it creates a cluster, in
     /// milliseconds. The wait starts with the first response from the discovery service.
     pub bootstrap_delay_ms: u64,
-    /// Directory of the volume.
+    /// The directory in which the broker stores all of its data (its volume).
     pub data_dir: PathBuf,
     /// The key that encrypts records at rest.
     pub storage_key: Option<StorageKey>,
     /// Previous keys that older records may be encrypted with.
     pub storage_keys_old: Vec<StorageKey>,
-    /// Publishes are rejected if fewer bytes than this are free. With `None`, the threshold is 5 %
-    /// of the file system or 256 MiB, whichever is larger.
+    /// The minimum free disk space, in bytes. Publishes are rejected if less space is free. With
+    /// `None`, the minimum is 5 % of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
-    /// Rewrite every segment that holds deleted records.
+    /// Whether to rewrite every segment that holds deleted records. This is done once after
+    /// startup, in the background.
     pub vacuum: bool,
-    /// The time within which all stored records are verified.
+    /// The period of the scrubber, which reads and verifies all stored records within this time to
+    /// find corruption.
     pub scrub_period: std::time::Duration,
-    /// How long a group may be unused before it is deleted.
+    /// How long a group may be unused before it is deleted, in milliseconds. With `None`, groups
+    /// never expire.
     pub group_expiry_ms: Option<u64>,
-    /// The maximum number of replicas that have their own metrics.
+    /// The maximum number of partition replicas for which this broker exports per-partition
+    /// metrics.
     pub metrics_partitions_max: usize,
     /// The cluster secret, which signs requests between brokers.
     pub secret: Option<PeerSecret>,
-    /// The directory of the TLS certificate for clients.
+    /// The directory that holds the TLS certificate which the broker presents to clients.
     pub tls_dir: Option<PathBuf>,
     /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
@@ -271,9 +278,9 @@ pub struct Config {
     pub preempt: bool,
     /// Whether a rebalance starts automatically when brokers are added or drained.
     pub balance: BalanceMode,
-    /// Multiplies every timeout.
+    /// The multiplier for the timeouts of the cluster protocol.
     pub timeout_scale: u32,
-    /// Origins that browsers may call from.
+    /// The origins whose web pages may call the HTTP API from a browser (CORS).
     pub cors_origins: Vec<String>,
     /// Authentication and authorization settings.
     pub access: AccessConfig,

@@ -114,7 +114,7 @@ pub(crate) struct Metrics {
     pub(crate) group_oldest: Family<GroupLabel, Gauge>,
     pub(crate) group_dead_letters: Family<GroupLabel, Counter>,
     pub(crate) group_expired: Family<GroupLabel, Counter>,
-    /// Records that a group's filter skipped.
+    /// The number of records that a group skipped because they did not match the group's filter.
     pub(crate) group_filtered: Family<GroupLabel, Counter>,
     /// The number of records that a group skipped because they are dead letters of another group.
     pub(crate) group_skipped_dead_letters: Family<GroupLabel, Counter>,
@@ -140,7 +140,7 @@ pub(crate) struct Metrics {
     pub(crate) last_stable_offset_lag: Family<PartitionLabel, Gauge>,
 }
 
-/// A histogram of seconds.
+/// A histogram of durations, in seconds.
 struct Latency(Histogram);
 
 impl Default for Latency {

@@ -119,7 +119,7 @@ impl Cluster {
         records
     }
 
-    /// Returns the values of a topic's only partition.
+    /// Returns the values of the first `count` records of a topic that has one partition.
     fn values(&self, topic: &str, count: usize) -> Vec<Value> {
         self.records(topic, count)
             .into_iter()

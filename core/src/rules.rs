@@ -21,30 +21,37 @@ pub enum Weakening {
     /// Images are compared by version alone, ignoring their epochs
     /// (`compare_version_without_epoch`).
     CompareVersionOnly,
-    /// Voters apply ACCEPT messages of older epochs (`zombie_proposal_unfenced`).
+    /// Voters accept a proposed image (an ACCEPT message) from a controller whose epoch is older
+    /// than the epoch that they have promised (`zombie_proposal_unfenced`).
     NoEpochFence,
-    /// A new controller commits the image from the previous controller under the image's old epoch
-    /// and version, instead of under the new epoch (`figure8_old_tag`).
+    /// A new controller takes over the previous controller's image, and commits it under the
+    /// image's old epoch and version. The correct behavior is to commit it under the new
+    /// controller's epoch (`figure8_old_tag`).
     NoBarrier,
     /// Brokers apply images before the images are committed (`act_before_commit`).
     ApplyUncommitted,
-    /// A voter with a new volume keeps its vote (`amnesiac_voter`).
+    /// A voter that has lost its volume may still vote with its new volume, although it has
+    /// forgotten its earlier votes (`amnesiac_voter`).
     AmnesiacVoter,
-    /// A voter's promise is bound only to the candidate's broker id, and not to the candidate's
-    /// volume (`founder_replaced_while_founding`).
+    /// A voter's promise (its vote in an epoch) names only the candidate's broker id, and not the
+    /// candidate's volume. The promise then also counts for the same broker with a new volume
+    /// (`founder_replaced_while_founding`).
     PromiseNamesBroker,
-    /// An older copy of a volume is trusted as the current volume (`pv_rollback`).
+    /// A broker that restarts on an older copy of its volume, such as a restored snapshot, is
+    /// treated as if it had lost no data (`pv_rollback`).
     OldCopyTrusted,
     /// A broker accepts images of feature levels that it does not know
     /// (`mixed_version_drops_field`).
     AnyFeatureLevel,
-    /// Any majority of voters with empty volumes may create a new cluster
+    /// A majority of the initial voters may create a new cluster if their volumes are empty. The
+    /// correct rule requires all initial voters to have empty volumes
     /// (`two_amnesiacs_found_a_cluster`).
     GenesisByMajority,
     /// Founding voters with empty volumes create a new cluster without first checking with the
     /// other known brokers (`sole_founder_loses_its_volume`).
     OnlyFoundersAsked,
-    /// A candidate keeps campaigning after it receives another broker's ACCEPT for the same epoch
+    /// A candidate for controller keeps campaigning although another broker has already won the
+    /// same epoch and has sent it an ACCEPT message, which proposes an image
     /// (`candidate_survives_same_epoch_accept`).
     CandidateSurvivesAccept,
     /// The leader drops members from its ISR before the change is committed
@@ -58,12 +65,14 @@ pub enum Weakening {
     JoinAtHighWatermark,
     /// Followers truncate to their high watermark on a new epoch (`truncate_to_hw`).
     TruncateToHighWatermark,
-    /// Followers compare log ends only, not epochs (`fast_leader_change_divergence`).
+    /// To decide whether its log matches the leader's, a follower compares only the end offsets,
+    /// and ignores the leader epochs of the records (`fast_leader_change_divergence`).
     NoEpochSearch,
     /// Followers acknowledge their own log end, instead of the offset up to which their log is
     /// proven to match the leader's (`ack_counts_unverified_suffix`).
     AckOwnLogEnd,
-    /// Followers accept replication items from older leaders (`follower_ignores_leader_epoch`).
+    /// Followers accept replicated records from a leader whose leader epoch is outdated
+    /// (`follower_ignores_leader_epoch`).
     IgnoreLeaderEpoch,
     /// A replica whose volume was wiped stays in the ISR (`wiped_replica_still_in_isr`).
     WipedStaysInIsr,
@@ -83,7 +92,8 @@ pub enum Weakening {
     DrainWithoutSync,
     /// A rebalance starts moves while a broker is down or a replica is out of sync.
     RebalanceWhileUnhealthy,
-    /// A draining broker can be forgotten while it holds replicas.
+    /// A draining broker can be removed from the cluster's metadata (forgotten) while it still
+    /// holds replicas.
     ForgetWithReplicas,
     /// A replica that was removed from a partition discards its records before the leader epoch
     /// changes, although the current leader may still rely on that replica.
@@ -119,19 +129,24 @@ pub enum Weakening {
     /// When a transaction marker is sent again, the leader appends it again. The duplicate marker
     /// wrongly ends the producer's next transaction.
     RepeatedMarkers,
-    /// A coordinator writes markers before its decision is committed.
+    /// A transaction coordinator writes commit or abort markers to the partitions before its
+    /// decision to commit or abort is committed to its own log.
     MarkersBeforeDecision,
-    /// Readers of committed records do not stop at open transactions.
+    /// Readers can read past the first record of a transaction that is still open, because the last
+    /// stable offset always equals the high watermark.
     StableAtHighWatermark,
-    /// A coordinator accepts requests of replaced producers.
+    /// A transaction coordinator accepts requests from a producer even after a newer producer has
+    /// taken over its transactional id.
     UnfencedTransactions,
-    /// A restarted replica leads without comparing its log (`log_loses_its_end`).
+    /// A restarted replica starts to lead without comparing its log with the logs of the other
+    /// in-sync replicas, although its log may have lost records (`log_loses_its_end`).
     NoLogComparison,
     /// A restarted replica starts to lead when its wait for the other replicas times out, even if
     /// it has not compared its log with any other replica's log (`intact_replica_returns_late`).
     ComparisonTimesOut,
-    /// Logs are compared only by the epochs of their records, ignoring which leader last verified
-    /// each log (`damage_undoes_a_truncation`).
+    /// When replicas compare their logs after a restart, they use only the leader epochs of the
+    /// records. They ignore which leader's log each replica was last known to match
+    /// (`damage_undoes_a_truncation`).
     NoVerifiedEpoch,
     /// After a restart of all voters, the first majority elects a controller without waiting for
     /// the other voters (`voter_forgets_during_a_full_restart`).
@@ -197,7 +212,7 @@ impl Rules {
         }
     }
 
-    /// Returns whether a rule is switched off.
+    /// Returns whether a test has disabled the rule whose absence causes the bug `rule`.
     pub fn without(self, rule: Weakening) -> bool {
         cfg!(any(test, feature = "weakened")) && self.off & (1 << (rule as u64)) != 0
     }

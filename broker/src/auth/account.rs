@@ -1,4 +1,5 @@
-//! Verifies Kubernetes service account tokens with the data that the operator supplies.
+//! Verifies Kubernetes service account tokens. The Kubernetes operator supplies the public keys,
+//! the issuers and the list of existing accounts.
 
 use super::jwt::{self, KeySet, Refused, Unverified, Verified};
 use pubsub_core::access::accounts::{AccountKeys, AccountPolicy, AccountToken};
@@ -21,8 +22,9 @@ fn account_of(token: &Unverified<'_>) -> Result<String, String> {
     Ok(format!("{namespace}/{name}"))
 }
 
-/// Returns the policy for verifying a token, or the reason why the token is rejected regardless of
-/// its signature.
+/// Returns `policy` if `token` claims to belong to a service account. Otherwise returns the reason
+/// for rejecting the token. Also rejects the token if `policy` is `None`, which means that the
+/// broker accepts no service account tokens. The signature is not checked here.
 pub(super) fn policy_for<'a>(
     token: &Unverified<'_>,
     policy: Option<&'a AccountPolicy>,
@@ -31,7 +33,8 @@ pub(super) fn policy_for<'a>(
     account_of(token).and_then(|_| policy.ok_or_else(|| why.to_owned()))
 }
 
-/// The parsed service account data that the operator has supplied.
+/// The parsed data that the Kubernetes operator has supplied for verifying service account tokens:
+/// public keys, issuers, audiences and the existing accounts.
 pub(super) struct Accounts {
     json: Arc<Value>,
     supplied: AccountKeys,
@@ -40,8 +43,9 @@ pub(super) struct Accounts {
 
 impl Accounts {
     pub(super) fn parse(json: Arc<Value>) -> Self {
-        // If the data cannot be parsed, use an empty key set, so that no token is valid. Only a
-        // controller of an older release can have accepted such data.
+        // The controller validates this JSON before storing it, but a controller of an older
+        // release may have accepted JSON that cannot be parsed. In that case use an empty key set,
+        // so that no token is valid.
         let supplied = AccountKeys::deserialize(&*json).unwrap_or_default();
         Self {
             keys: KeySet::parse(&supplied.keys),

@@ -157,7 +157,8 @@ impl PeerClient {
     /// Requests an HTTP upgrade to `protocol` on a connection to `base`.
     ///
     /// # Errors
-    /// See [`PeerError`].
+    /// Fails with a [`PeerError`] if the address is invalid, or if the connection fails before the
+    /// response arrives.
     pub(crate) async fn upgrade(
         &self,
         base: &str,

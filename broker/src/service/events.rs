@@ -6,7 +6,7 @@ use crate::service::error::{ServiceResult, internal};
 use crate::store::{EventPage, StoredEvent};
 use pubsub_core::wire::admin::{ClusterEvent, EventList};
 
-/// The position at which a reader resumes.
+/// The position in this broker's event log at which a reader resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GoOn {
     /// The reader resumes after the event with this number. Event numbers are valid only for this
@@ -23,7 +23,9 @@ impl Service {
         format!("{}-{}-{number}", self.id, &volume[..8])
     }
 
-    /// Converts an event id into a position on this broker.
+    /// Converts an event id into a position in this broker's event log. The position is unknown if
+    /// the id was issued by another broker or for another volume. The id `0` is the position before
+    /// the first event.
     pub(crate) fn event_place(&self, id: &str) -> GoOn {
         let number = id
             .rsplit_once('-')

@@ -50,7 +50,7 @@ struct Accounts<'a> {
     now: Mono,
 }
 
-/// The tenant that a caller's rates count against.
+/// Determines which tenant's rate quotas a caller's requests count against.
 enum Payer {
     Nobody,
     Tenant(Arc<str>),
@@ -184,12 +184,13 @@ impl Service {
         self.with_accounts(|accounts| act(accounts, &payer))
     }
 
-    /// Checks a whole publish request against the quotas, and counts its bytes. To check a request
-    /// before its body is read, pass 0 as `bytes`.
+    /// Checks a whole publish request against the quotas, and counts its bytes against the publish
+    /// rate quota. To check a request before its body is read, pass 0 as `bytes`.
     ///
     /// # Errors
-    /// 507 if the storage quota is exceeded, 429 if the publish rate is exceeded, 401 or 403. No
-    /// bytes are counted on error.
+    /// Fails with 507 if the storage quota is exceeded, and with 429 if the publish rate quota is
+    /// exceeded. If the cluster has tenants, also fails with 401 or 403 if the caller may not
+    /// publish to the topic. No bytes are counted on error.
     pub(crate) fn admit_publish(
         &self,
         cx: &Context,
@@ -356,7 +357,8 @@ impl Service {
     }
 }
 
-/// Returns how many connections hold a tenant's token.
+/// Returns the number of connections that a tenant has. Each connection holds one clone of `token`,
+/// and the quota state holds the original.
 fn holders(token: &Arc<()>) -> u64 {
     u64::try_from(Arc::strong_count(token) - 1).unwrap_or(u64::MAX)
 }

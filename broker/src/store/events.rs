@@ -27,7 +27,8 @@ pub struct StoredEvent {
 pub struct EventPage {
     /// The events of this page, oldest first.
     pub events: Vec<StoredEvent>,
-    /// The id of the last event examined. The next page begins after it.
+    /// The id of the last event that was read for this page, even if that event was skipped because
+    /// it could not be parsed. The next page begins after this id.
     pub end: u64,
     /// The id of the oldest retained event, or `newest + 1` if there is none.
     pub oldest: u64,

@@ -20,10 +20,11 @@ const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
 /// the scrubber down.
 const PAUSE_FACTOR: u32 = 9;
 
-/// Scrubs until cancelled.
+/// Verifies the stored batches and the catalog periodically, until `cancel` is cancelled.
 ///
 /// # Errors
-/// None: corrupt batches are left to the repair task, and a corrupt catalog stops the store.
+/// This function never fails. The repair task handles corrupt batches, and the store stops if its
+/// catalog is corrupt.
 pub(crate) async fn run(
     broker: Broker,
     period: Duration,

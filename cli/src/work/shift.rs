@@ -18,7 +18,8 @@ pub(super) enum Target {
     Endpoint(Endpoint),
 }
 
-/// The state that concurrent commands or requests share.
+/// The state of one run of `pubsub work`. The commands or HTTP requests that process records
+/// concurrently all share this state.
 pub(super) struct Shift<'a> {
     args: &'a WorkArgs,
     target: Target,
@@ -32,7 +33,9 @@ pub(super) struct Shift<'a> {
     broken: RefCell<Option<Failure>>,
     broke: Notify,
     interrupted: Notify,
-    /// Whether running commands must be stopped too.
+    /// Becomes `true` when the worker stops waiting for its running commands or requests to finish,
+    /// and they must be stopped. That happens at a second stop signal, or when the grace period
+    /// ends.
     stops: watch::Sender<bool>,
 }
 

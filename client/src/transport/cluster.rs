@@ -20,13 +20,14 @@ const DISCOVER_EVERY: Duration = Duration::from_secs(300);
 /// How often the list of brokers is fetched if the brokers are older than 0.3.0. With such brokers,
 /// fetching the list is the only way to notice that the cluster was recreated.
 const DISCOVER_OLDER_EVERY: Duration = Duration::from_secs(30);
-/// The delay after a failure to fetch the list of brokers.
+/// The delay before the client retries a failed request for the list of brokers.
 const DISCOVER_RETRY: Duration = Duration::from_secs(10);
 
 /// The cluster id that a broker reports, or `None` if the server reports no id.
 pub(super) type Identity = Option<ClusterId>;
 
-/// What must happen before a request is sent to an address.
+/// Whether an address is known to belong to the client's cluster. This determines whether the
+/// client must verify the address before it sends a request there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
     /// The user configured the address, so it needs no verification.
@@ -87,12 +88,13 @@ impl Cluster {
         }
     }
 
-    /// Returns the state for a transport that uses only the advertised address `url`. Returns
-    /// `None` if the cluster id is unknown or the user gave that address.
+    /// Returns the cluster state for a transport that talks to only one broker, in order to
+    /// diagnose that broker. `url` is the broker's advertised address. Returns `None` if the
+    /// cluster id is unknown or the user configured that address.
     ///
     /// Requests to the address carry the cluster id, but the address is not verified first.
-    /// Verification lists the cluster's brokers, and a broker that is being diagnosed may be unable
-    /// to do that.
+    /// Verification requires the broker to list the cluster's brokers, and a faulty broker may be
+    /// unable to do that.
     pub(super) fn at_advertised(&self, url: &str) -> Option<Self> {
         let id = self
             .identity

@@ -1,5 +1,5 @@
-//! Extends timeouts on slow disks and busy machines, so that an election can still finish there
-//! (V2). The extra time is called the allowance.
+//! Extends timeouts on slow disks and busy machines, so that an election can still finish there and
+//! the cluster keeps serving (V2). The extra time is called the allowance.
 
 use super::machine::Control;
 use super::state::Role;
@@ -56,7 +56,8 @@ impl Control {
         );
     }
 
-    /// Sets the timeouts according to the longest recent delay, including `delay_ms`.
+    /// Records a delay of `delay_ms` milliseconds that this broker has observed. Then recomputes
+    /// the timeouts, so that they allow for the longest recent delay.
     pub(super) fn allow_for(&mut self, now: Mono, delay_ms: Mono) {
         let (slowest_ms, at) = self.slowest;
         if delay_ms >= slowest_ms {

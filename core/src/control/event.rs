@@ -35,7 +35,8 @@ pub enum Event {
     },
     /// A broker's session timed out at this controller.
     BrokerSilent { broker: BrokerId },
-    /// A broker's process was registered. It is fenced until it has caught up.
+    /// A broker's process registered with the controller. The broker is fenced (treated as
+    /// unavailable) until it has applied the image that contains its registration.
     BrokerRegistered {
         broker: BrokerId,
         /// Whether the broker returned with a different volume, and therefore left every ISR.
@@ -44,9 +45,10 @@ pub enum Event {
     /// A broker restarted on an older copy of its volume. The broker has been removed from every
     /// ISR and no longer votes.
     BrokerRolledBack { broker: BrokerId },
-    /// A broker was fenced because it timed out or is stopping.
+    /// A broker was fenced (treated as unavailable) because it timed out or is stopping.
     BrokerFenced { broker: BrokerId },
-    /// A broker is alive and up to date.
+    /// A broker became active, which means that it is alive and has caught up with the cluster's
+    /// metadata.
     BrokerActive { broker: BrokerId },
     /// A broker is being drained.
     BrokerDraining { broker: BrokerId },
@@ -101,7 +103,7 @@ pub enum Event {
         /// did. Otherwise it is the reason why the replicas in `joined` joined.
         cause: IsrCause,
     },
-    /// A partition's replicas changed, or are about to.
+    /// A partition's replicas changed, or the lists of replicas to be added and removed changed.
     ReplicasChanged {
         topic: TopicName,
         partition: u32,
@@ -119,17 +121,18 @@ pub enum Event {
     },
 }
 
-/// Why an ISR changed, as inferred from two images.
+/// Why an ISR changed. The cause is inferred by comparing the images before and after the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IsrCause {
     /// A replica caught up with the leader.
     CaughtUp,
-    /// A replica's broker is fenced because it timed out, is stopping, or has just restarted.
+    /// A replica's broker is fenced (treated as unavailable) because it timed out, is stopping, or
+    /// has just restarted.
     Fenced,
     /// A replica did not keep up with the leader, though its broker is alive.
     Lagged,
-    /// A replica's broker returned without its data.
+    /// A replica's broker restarted with a different volume, or with an older copy of its volume.
     VolumeReplaced,
     /// A replica was moved away.
     Moved,
@@ -137,7 +140,8 @@ pub enum IsrCause {
     UncleanElection,
 }
 
-/// Returns a bounded number of events that describe the changes from one image to a later one.
+/// Returns the events that describe the changes from one image to a later one. If there would be
+/// more than `EVENTS_PER_IMAGE_MAX` events, a final `MoreChanged` event replaces the excess.
 pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
     let mut events = Vec::new();
     for (id, entry) in &new.brokers {

@@ -1,5 +1,6 @@
-//! The messages of a [planned handover](super::handover): PAUSE from the controller to a leader,
-//! and its response.
+//! The messages of a [planned handover](super::handover) of a partition's leadership. The
+//! controller sends PAUSE to make the current leader stop accepting publishes. The leader responds
+//! with the partitions that no longer have a publish in flight.
 
 use super::Action;
 use super::machine::Control;
@@ -8,7 +9,8 @@ use crate::Mono;
 use crate::peer::messages::{Message, Pause};
 
 impl Control {
-    /// Sends the pause requests that the controller's last step created.
+    /// If this broker is the controller, sends its pending PAUSE requests. Each request makes a
+    /// leader stop accepting publishes for partitions whose leadership is about to move.
     pub(super) fn request_pauses(&mut self, now: Mono) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;

@@ -28,8 +28,9 @@ impl Risks {
                 continue;
             }
             risks.without_vote.insert(*id);
-            // Predict whether the controller will make this broker a voter again. These are the
-            // conditions of `voters::restore`, without those that are met just by waiting.
+            // Predict whether the controller will make this broker a voter again. The controller
+            // decides that in `voters::restore`. The conditions here are the same, except that they
+            // omit those that only require time to pass.
             let restorable = founders.contains(id) && image.is_active(*id) && !entry.rolled_back;
             if restorable && image.voters.keys().all(|voter| image.is_alive(*voter)) {
                 risks.regaining_vote.insert(*id);

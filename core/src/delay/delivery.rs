@@ -4,9 +4,12 @@ use super::records::{Claim, Waiting, built};
 use crate::record::{Batch, BatchBuilder, Producer};
 use std::collections::BTreeMap;
 
-/// Returns one batch for each destination partition. `waiting` holds the records that were read at
-/// the claim's offsets. Records go to the partition that was chosen when they were published,
-/// except that keyed records are partitioned again if the topic has gained partitions.
+/// Builds the batches that deliver the delayed records listed in a claim, one batch for each
+/// destination partition. A claim is the log entry that commits the scheduler to delivering those
+/// records. `waiting` holds the delayed records themselves.
+///
+/// Records go to the partition that was chosen when they were published. The exception is that
+/// keyed records are partitioned again if the topic has gained partitions.
 pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {

@@ -26,7 +26,8 @@ pub(super) use verdicts::Handling;
 /// A job that has been delivered and is not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Open {
-    /// The number of the job's latest delivery.
+    /// The delivery number of the job's latest delivery. Each time the coordinator delivers any
+    /// job, it assigns a new, higher number.
     delivery: u64,
     /// The number of attempts so far.
     attempt: u32,
@@ -99,9 +100,12 @@ pub(super) struct Handed {
 pub(super) struct Terms<'a> {
     pub(super) now: Mono,
     pub(super) ack_wait_ms: u64,
-    /// The coordinator's last delivery number.
+    /// The last delivery number that the coordinator has assigned. Each delivery of a job gets a
+    /// new, higher number.
     pub(super) deliveries: &'a mut u64,
-    /// Keyed records that were published after this time are held back. See [`Queue::horizon_ms`].
+    /// The record timestamp up to which all of the topic's partitions have been scanned, in
+    /// milliseconds since the Unix epoch. Newer keyed records are not delivered yet, because an
+    /// older record with the same key may still be unscanned. See [`Queue::horizon_ms`].
     pub(super) horizon_ms: Option<u64>,
 }
 
@@ -115,14 +119,17 @@ pub(super) struct Queue {
     open: BTreeMap<Offset, Open>,
     /// The number of open jobs that are in flight.
     in_flight: usize,
-    /// The newest error. Jobs that fail for the same reason share its text.
+    /// The error message of the most recent job failure. Jobs that fail with the same message share
+    /// this allocation.
     newest_error: Option<Arc<str>>,
-    /// Jobs whose error has not been written to the log yet.
+    /// The offsets of the jobs whose latest error message has not been written to the coordinator's
+    /// log yet.
     new_errors: BTreeSet<Offset>,
-    /// The number of the last delivery.
+    /// The delivery number of this queue's most recent delivery of a job.
     deliveries: u64,
-    /// The number of this queue's first delivery. A receipt with a lower number is invalid, because
-    /// it was issued before the group's offsets were reset, or for another topic.
+    /// The delivery number that this queue assigned first. A worker's receipt contains a delivery
+    /// number. A receipt with a lower number than this is invalid, because it was issued before the
+    /// group's offsets were reset, or for another topic.
     first_delivery: Option<u64>,
     /// Whether the group has started to process this partition. Records that retention deleted
     /// before the group started are not counted as expired jobs.
@@ -132,20 +139,23 @@ pub(super) struct Queue {
     /// The newest timestamp of the records before `seen`, in milliseconds since the Unix epoch.
     /// `None` before the first scan.
     seen_ms: Option<u64>,
-    /// Whether the scan has reached the end of the log since it last started.
+    /// Whether the scan for new records has reached the end of the partition's log at least once
+    /// since the scan was last restarted.
     caught_up: bool,
-    /// Whether the last scan failed.
+    /// Whether the last request to scan the partition for new records failed.
     unreachable: bool,
-    /// Whether the scans of all the topic's partitions have been restarted since this queue was
-    /// added. A new queue requires that restart, because keys are ordered across partitions.
+    /// Whether this queue's scan has been reset since the queue was added to its topic. While this
+    /// is `false`, the topic must restart the scans of all its partitions. Adding a partition can
+    /// move a key to another partition, and the key's older records must be found before its newer
+    /// ones are delivered.
     attached: bool,
-    /// When to next check that the records of failed jobs have not been compacted away, and the
-    /// offset at which that check starts.
+    /// The time and the start offset of the next probe. A probe reads the partition to check
+    /// whether compaction has deleted the records of jobs that are waiting for a retry.
     probe: (Mono, Offset),
     free: BTreeMap<Offset, Option<Keyed>>,
     keys: BTreeMap<u64, Key>,
-    /// The hashes of the keys whose next deliverable record has changed since [`KeyOrder::settle`]
-    /// last ran.
+    /// The hashes of the record keys for which a different record is now next in line for delivery.
+    /// The list covers the changes since [`KeyOrder::settle`] last ran.
     touched: Vec<u64>,
     held: usize,
     /// The deadlines of open jobs.
@@ -164,7 +174,8 @@ pub(super) struct Queue {
     /// Whether the queue has seen every record in the partition. This requires that the last scan
     /// reached the end of the log, and that the queue has been waiting for new records ever since.
     pub(super) at_end: bool,
-    /// Event counters, accumulated since this coordinator took over.
+    /// Counters of redelivered, dead-lettered, expired and skipped records. The counts of skipped
+    /// records survive a change of coordinator. The other counts restart at 0.
     counted: OpenRecords,
     changed: BTreeSet<Offset>,
     finished: Vec<(Offset, Offset)>,
@@ -185,12 +196,13 @@ impl Queue {
         }
     }
 
-    /// Returns the offset up to which all records are finished, inclusive (−1 for none).
+    /// Returns the group's committed offset, which is the offset just before the first unfinished
+    /// record. Returns −1 if the record at offset 0 is unfinished.
     pub(super) fn committed(&self) -> i64 {
         i64::try_from(self.floor).unwrap_or(i64::MAX) - 1
     }
 
-    /// Returns the number of the last delivery.
+    /// Returns the delivery number of this queue's most recent delivery of a job.
     pub(super) fn last_delivery(&self) -> u64 {
         self.deliveries
     }
@@ -227,7 +239,8 @@ impl Queue {
         self.open.len() + self.done.len() + self.held + self.free.len()
     }
 
-    /// Returns the number of jobs in each state, and the event counters.
+    /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
+    /// expired and skipped records.
     pub(super) fn counts(&self, partition: u32) -> OpenRecords {
         let finished = self.floor + self.finished_ahead();
         let finished_end = self.done.last_key_value().map_or(0, |(_, end)| *end);
@@ -254,7 +267,7 @@ impl Queue {
             .any(|open| matches!(open.state, State::Waiting { .. }))
     }
 
-    /// Returns how many records are finished after the first unfinished one.
+    /// Returns the number of finished records whose offsets are above the first unfinished record.
     fn finished_ahead(&self) -> u64 {
         self.done.iter().map(|(from, end)| end - from).sum()
     }
@@ -280,7 +293,8 @@ impl Queue {
         (self.lone_next || !others).then(|| self.hand_out(offset, terms))
     }
 
-    /// Takes up to `jobs_max` ordinary jobs, alternating between retries and new jobs.
+    /// Takes up to `jobs_max` jobs, alternating between retries and new jobs. Skips the jobs that
+    /// must be delivered without other jobs.
     pub(super) fn take(&mut self, jobs_max: usize, terms: &mut Terms<'_>) -> Vec<Handed> {
         let mut taken = Vec::new();
         while taken.len() < jobs_max {

@@ -2,7 +2,8 @@
 
 use crate::Mono;
 
-/// A session is not stored in the log. A coordinator that takes over starts a fresh one for every
+/// The session of a group member, which expires unless the member renews it. Sessions are not
+/// stored in the coordinator's log, so a coordinator that takes over starts a new session for every
 /// member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Session {

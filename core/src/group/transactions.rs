@@ -21,7 +21,7 @@ pub const ID_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
 /// How long a request waits for a transaction's commit or abort markers to be written, in
 /// milliseconds.
 pub const WAIT_MS: u64 = 2_000;
-/// The maximum number of transactional ids in one partition of the internal topic.
+/// The maximum number of transactional ids in one partition of the internal topic `__groups`.
 pub const IDS_MAX: usize = 20_000;
 /// The maximum number of transactional ids of one tenant in one partition of the internal topic.
 /// This prevents one tenant from using up all of `IDS_MAX`.
@@ -38,7 +38,7 @@ pub type TransactionalId = GroupId;
 /// The partitions and groups that a transaction writes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Participants {
-    /// Partitions by topic.
+    /// The numbers of the partitions that the transaction writes to, by topic.
     pub topics: BTreeMap<TopicId, BTreeSet<u32>>,
     /// The groups whose offsets the transaction commits.
     pub groups: BTreeSet<GroupId>,
@@ -72,7 +72,7 @@ impl Participants {
         })
     }
 
-    /// Returns whether a partition is a participant.
+    /// Returns whether the partition `at` is one of the partitions that the transaction writes to.
     pub fn has(&self, at: TopicPartition) -> bool {
         self.topics
             .get(&at.topic)
@@ -112,7 +112,7 @@ pub enum Operation {
     End {
         /// The requesting producer.
         producer: ProducerEpoch,
-        /// Whether to commit.
+        /// `true` to commit the transaction, or `false` to abort it.
         commits: bool,
         /// Whether the next transaction gets a new epoch, as in version 2 of Kafka's transaction
         /// protocol.
@@ -122,7 +122,7 @@ pub enum Operation {
     /// a producer is given, the transaction must belong to that producer. Returns
     /// [`Outcome::Described`].
     Abort(Option<ProducerEpoch>),
-    /// Returns [`Outcome::Described`].
+    /// Requests the current state of the transactional id. Returns [`Outcome::Described`].
     Describe,
 }
 
@@ -162,16 +162,18 @@ pub enum TransactionError {
     /// transaction or abort a committed one.
     #[error("the request does not belong to an open transaction")]
     InvalidState,
-    /// See [`TIMEOUT_MS_MAX`].
+    /// The requested transaction timeout is 0, or is greater than [`TIMEOUT_MS_MAX`].
     #[error("the transaction timeout must be between 1 and {TIMEOUT_MS_MAX} ms")]
     InvalidTimeout,
-    /// See [`IDS_MAX`].
+    /// The coordinator's partition already holds the maximum number of transactional ids, either in
+    /// total ([`IDS_MAX`]) or for this tenant.
     #[error(
         "the coordinator already has {IDS_MAX} transactional ids, or {TENANT_IDS_MAX} of this tenant: reuse ids, \
         which expire after seven days"
     )]
     TooManyIds,
-    /// See [`PARTITIONS_MAX`] and [`GROUPS_MAX`].
+    /// The transaction would have more than [`PARTITIONS_MAX`] partitions or more than
+    /// [`GROUPS_MAX`] groups.
     #[error(
         "a transaction can write to at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups"
     )]
@@ -205,9 +207,11 @@ pub struct Description {
     pub state: State,
     /// How long a transaction may stay open, in milliseconds.
     pub timeout_ms: u64,
-    /// The age of the incomplete transaction in milliseconds, if there is one.
+    /// The age in milliseconds of the transaction that is open, or whose markers are still being
+    /// written. `None` if there is no such transaction.
     pub open_ms: Option<u64>,
-    /// The partitions and groups of the incomplete transaction.
+    /// The partitions and groups of the transaction that is open, or whose markers are still being
+    /// written.
     pub participants: Participants,
 }
 
@@ -222,11 +226,11 @@ pub struct Ending {
     pub participants: Participants,
 }
 
-/// The transaction that an offset is committed in.
+/// Identifies the transaction that a group's offset commit is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InTransaction {
     /// The id of the transaction's producer.
     pub producer_id: u64,
-    /// The transaction number from [`Outcome::Member`].
+    /// The number that the coordinator gave the transaction, as returned in [`Outcome::Member`].
     pub number: TransactionNumber,
 }

@@ -6,7 +6,8 @@ use crate::ids::TopicPartition;
 use crate::peer::messages::ReplicateReply;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The state machine's writes, which complete in order.
+/// The disk writes of the `Replicas` state machine. Writes complete in the order in which they were
+/// issued.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The number of writes issued so far.
@@ -101,7 +102,8 @@ impl Replicas {
             return;
         }
 
-        // Evict producers first, so that the resulting changes become part of this write.
+        // If the broker tracks too many idempotent producers, evict those that have been idle
+        // longest. Do this first, so that the evictions become part of this write.
         self.expire_producers();
         let id = self.writes.id();
         self.writes.issued += 1;
@@ -123,9 +125,9 @@ impl Replicas {
             self.moved.remove(partition);
         }
 
-        // List the idempotency key receipts to delete in the last partition's entry. The store
-        // applies the entries in order, so it deletes these receipts only after it has added all
-        // new ones.
+        // This write also deletes some receipts, which are the stored records of idempotency keys.
+        // List them in the entry of the write's last partition. The store applies the entries in
+        // order, so it deletes these receipts only after it has added all new ones.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(4);
 /// The timeout that each change request specifies for the broker, in milliseconds.
 const TIMEOUT_MS: u64 = 3_500;
-/// Time between two changes.
+/// The pause before each request that changes a topic.
 const BETWEEN: Duration = Duration::from_millis(150);
 
 /// Classifies the response to a mutating request as acknowledged, rejected or unknown. A rejected
@@ -30,7 +30,8 @@ pub(super) fn sort(answer: &Answer) -> Outcome<()> {
     }
 }
 
-/// Sends one change through one broker.
+/// Sends the admin request for one change of `topic` to the broker with id `via`, and classifies
+/// the response.
 pub async fn change(
     http: &Http,
     cluster: &Arc<dyn Brokers>,
@@ -75,12 +76,12 @@ pub async fn change(
     }
 }
 
-/// One administrator.
+/// The configuration of a simulated administrator, which creates, changes and deletes topics.
 #[derive(Clone, Debug)]
 pub struct Administrator {
     /// The prefix that makes the names of this administrator's topics unique.
     pub name: String,
-    /// The seed for its random choices.
+    /// The seed for the administrator's random choices.
     pub seed: u64,
 }
 

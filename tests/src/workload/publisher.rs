@@ -22,17 +22,17 @@ pub enum Retry {
 pub struct Plan {
     /// The publisher's index.
     pub number: usize,
-    /// The partition that it publishes to.
+    /// The partition that the publisher publishes to.
     pub place: Place,
     /// The number of records in one request.
     pub batch: usize,
-    /// How it handles an unknown outcome.
+    /// How the publisher handles a request whose outcome is unknown.
     pub retry: Retry,
     /// Time between an acknowledgement and the next request.
     pub pause: Duration,
     /// The timeout of one request.
     pub timeout: Duration,
-    /// The seed for its random choice of brokers.
+    /// The seed for the publisher's random choice of brokers.
     pub seed: u64,
 }
 

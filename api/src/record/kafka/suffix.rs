@@ -54,8 +54,8 @@ impl Batch {
     }
 }
 
-/// Returns the frames whose offset delta is at least `skipped`, with `skipped` subtracted from
-/// their deltas.
+/// Returns the frames (encoded records in Pubsub's own batch format) whose offset delta is at least
+/// `skipped`. Subtracts `skipped` from their deltas.
 fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
     let mut kept = Vec::new();
     let mut frame = 0;
@@ -72,8 +72,9 @@ fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
     Ok(kept)
 }
 
-/// Like [`frames_from`], but for the records of a Kafka batch. Also returns the number of remaining
-/// records.
+/// Returns the number and the bytes of the Kafka records in `rest` whose offset delta is at least
+/// `skipped`. Subtracts `skipped` from their deltas. [`frames_from`] does the same for Pubsub's own
+/// batch format.
 fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), BatchError> {
     let mut kept = Vec::new();
     let mut count = 0;
@@ -98,7 +99,8 @@ fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), B
     Ok((count, kept))
 }
 
-/// Consumes a record, and returns its offset delta with the bytes before and after it.
+/// Removes one Kafka record from the front of `rest`. Returns the record's bytes before its offset
+/// delta (without the length prefix), the offset delta, and the record's bytes after the delta.
 fn around_delta<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], i64, &'a [u8])> {
     let record = take_bytes(rest)??;
     let mut after = record.get(1..)?;

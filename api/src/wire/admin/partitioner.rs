@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// See [`partition_of_key`].
+    /// Hashes the key with CRC-32C and the MurmurHash3 finalizer. See [`partition_of_key`].
     #[default]
     Crc32c,
     /// Hashes the key with MurmurHash2, as Kafka's Java client does.

@@ -38,7 +38,8 @@ const LOAD_AGAIN: Duration = Duration::from_millis(100);
 const CONFIRM_WAIT: Duration = Duration::from_secs(4);
 /// The maximum number of requests that wait for one partition to be replayed.
 const WAITING_MAX: usize = INBOX_MAX;
-/// The interval at which workers' timeouts are checked.
+/// The interval at which the coordinators check for workers and transactions that have timed out,
+/// and for groups that have expired.
 const TICK: Duration = Duration::from_millis(100);
 /// The maximum number of records waiting to be dead-lettered.
 const DEAD_LETTERS_MAX: usize = 1_024;
@@ -99,7 +100,8 @@ pub(crate) struct GroupsTask {
     expiry_ms: Option<u64>,
 }
 
-/// Creates the task, its handle, and the queues for background tasks.
+/// Creates the groups task and its handle. Also returns the receivers through which background
+/// tasks get the dead letters and transaction markers to write.
 pub(crate) fn task(
     me: BrokerId,
     control: &ControlHandle,
@@ -151,10 +153,11 @@ pub(crate) fn task(
 }
 
 impl GroupsTask {
-    /// Runs until cancelled.
+    /// Runs the task until `cancel` is cancelled.
     ///
     /// # Errors
-    /// Returns the reason why the process must exit.
+    /// Fails if the control task, which supplies the metadata images, has ended. The process must
+    /// then exit.
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -291,7 +294,8 @@ impl GroupsTask {
         self.images.mark_changed();
     }
 
-    /// Drops a partition and fails all of its pending requests.
+    /// Stops coordinating the groups in one partition of `__groups`. Discards their in-memory
+    /// state, and fails all of their pending requests.
     fn drop_partition(&mut self, partition: u32) {
         match self.coordinated.remove(&partition) {
             Some(Coordinated::Loading { waiting, .. }) => {

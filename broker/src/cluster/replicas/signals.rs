@@ -9,16 +9,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use tokio::sync::{broadcast, watch};
 
-/// The maximum number of notices waiting to be sent.
+/// The maximum number of one-way messages (notices) that wait to be sent to other brokers.
 const NOTICES_MAX: usize = 256;
 
 /// Signals from the replica task to the health task.
 #[derive(Clone)]
 pub(crate) struct Signals {
-    /// Notices to send, each with its destination broker.
+    /// One-way messages (notices) that the health task must send to other brokers, each with its
+    /// destination broker.
     pub(crate) notices: broadcast::Sender<(BrokerId, Notice)>,
     pub(crate) writes: WriteCounts,
-    /// See [`pubsub_core::partition::Replicas::unresponsive`].
+    /// The brokers of followers that have not responded to replication requests for several
+    /// seconds. See [`pubsub_core::partition::Replicas::unresponsive`].
     pub(crate) unresponsive: watch::Sender<BTreeSet<BrokerId>>,
 }
 

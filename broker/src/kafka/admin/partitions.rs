@@ -1,4 +1,4 @@
-//! CreatePartitions.
+//! Handles Kafka's CreatePartitions request, which adds partitions to existing topics.
 
 use super::{Admin, broker_ids, concurrently, refused};
 use crate::kafka::{Begun, Conversation, deferred};

@@ -73,9 +73,10 @@ impl Source<'_> {
             .try_collect::<()>()
             .await?;
 
-        // Close the intent only after all copies of the dead letters are committed. If this request
-        // fails before this point, the next redrive appends the same batches again, and the
-        // partitions discard them as duplicates.
+        // The intent is the coordinator's record of this unfinished redrive step. Close it only
+        // after all copies of the dead letters are committed. If this request fails before this
+        // point, the next redrive appends the same batches again, and the partitions discard them
+        // as duplicates.
         let finish = requests::finish_redrive(self.ledger(), intent.id);
         let has_closed = self.service.group(finish, coordinator_deadline()).await?;
         if !has_closed {

@@ -114,7 +114,8 @@ impl Scheduler {
         u64::try_from(self.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Applies the committed records below `end` to the state machine.
+    /// Applies the committed records below `end` to the state machine. `inherited` is true if the
+    /// records were written before this scheduler was created.
     async fn learn(&mut self, end: Offset, inherited: bool) -> Option<()> {
         while self.learned < end {
             let batches = self

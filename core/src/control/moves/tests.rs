@@ -59,7 +59,8 @@ fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image,
     )
 }
 
-/// Returns the image after the leader's request for this ISR was granted.
+/// Returns the image that results when the controller accepts the leader's request to change the
+/// first partition's ISR to `isr`.
 fn synced(image: &Image, isr: &[u32]) -> Image {
     let (partition, _, entry) = image.partitions().next().unwrap();
     let next = PartitionEntry {

@@ -41,7 +41,8 @@ impl Queue {
             .collect();
     }
 
-    /// Returns whether [`Queue::import`] would change anything.
+    /// Returns whether the backup `saved` has progress that this queue lacks, so that
+    /// [`Queue::import`] would change the queue.
     pub(in crate::group) fn lacks(&self, saved: &Progress) -> bool {
         let is_finished = |(first, end): (Offset, Offset)| {
             let run = self.done.range(..=first).next_back();
@@ -59,7 +60,8 @@ impl Queue {
     /// as finished. Attempt counts are imported only if this queue has no stored state yet.
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
         let is_new = !self.is_logged();
-        // Reset the scan first, so that closing a job does not unblock other jobs with its key.
+        // Reset the scan first, which discards the records that wait behind a job with the same
+        // key. Otherwise closing a job below would unblock the next of those records.
         self.reset_peek();
         for (first, end) in acknowledged(saved) {
             let open: Vec<Offset> = self
@@ -88,8 +90,9 @@ impl Queue {
         }
         self.begun = true;
         self.seen = self.floor;
-        // Make the topic restart the scans of its other partitions too, because keys are ordered
-        // across partitions.
+        // Mark this queue as new, so that the scans of the topic's other partitions restart too.
+        // That is needed because records with the same key are delivered in order even if they are
+        // in different partitions.
         self.attached = false;
     }
 }

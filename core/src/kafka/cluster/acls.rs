@@ -18,11 +18,11 @@ use std::sync::Arc;
 /// of its principals, names and operations.
 const ENTRIES_MAX: usize = 50_000;
 
-/// Two values that are valid in every enum field of a filter. `UNKNOWN` is a type that the client
-/// does not know, and `ANY` is a wildcard.
+/// Two values that can appear in every enum field of a filter. `UNKNOWN` is a type that the client
+/// does not know, and a filter that contains it is rejected. `ANY` is a wildcard.
 const UNKNOWN: i8 = 0;
 const ANY: i8 = 1;
-/// Resource types.
+/// Kafka's codes for the types of resource that an access control entry can apply to.
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const TRANSACTIONAL_ID: i8 = 5;
@@ -33,7 +33,7 @@ const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 /// The permission type of every entry. Grants can only allow operations, and cannot deny them.
 const ALLOW: i8 = 3;
-/// Operations.
+/// Kafka's codes for the operations that an access control entry can allow.
 const READ: i8 = 3;
 const WRITE: i8 = 4;
 const CREATE: i8 = 5;
@@ -43,7 +43,8 @@ const DESCRIBE: i8 = 8;
 const DESCRIBE_CONFIGS: i8 = 10;
 const ALTER_CONFIGS: i8 = 11;
 
-/// A resource type, a name and a pattern type.
+/// The resource of a Kafka access control entry, as its resource type, its name and its pattern
+/// type (literal or prefixed).
 type Resource = (i8, String, i8);
 /// The principals and operations that are allowed on each resource.
 pub type Acls = BTreeMap<Resource, BTreeSet<(Arc<str>, i8)>>;
@@ -61,10 +62,10 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Reads the request.
+    /// Parses the body of a DescribeAcls request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Fails with [`Malformed`] if the body cannot be decoded.
     pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Self {
             resource_type: from.i8()?,
@@ -212,7 +213,7 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
     all
 }
 
-/// Writes the response.
+/// Writes the DescribeAcls response, which contains either the selected entries or an error.
 pub fn respond(to: &mut Writer, acls: Result<Acls, (Code, Arc<str>)>) {
     let (outcome, acls): (Outcome, Vec<_>) = match acls {
         Ok(acls) => (Ok(()), acls.into_iter().collect()),

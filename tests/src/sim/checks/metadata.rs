@@ -85,11 +85,13 @@ impl MetadataChecks {
     }
 
     /// Checks the state that a broker is about to sync (`new`) against its previously synced state
-    /// (`old`), for E2. Also records that the broker has accepted the image contained in `new`, for
-    /// M1. Returns whether a newer image has now been accepted by a majority of the voters.
+    /// (`old`). Also records that the broker has accepted the image contained in `new`. Returns
+    /// whether a newer image has now been accepted by a majority of the voters.
     ///
     /// # Errors
-    /// E1, E2, M1 or M2.
+    /// Fails if the broker returns to an older epoch or image (E2), if an epoch has two controllers
+    /// (E1), or if the images do not form a single chain (M1). Also fails if a newly committed
+    /// image is invalid, for example because it lacks an acknowledged admin change (M2).
     pub fn persisted(
         &mut self,
         process: u64,
@@ -183,10 +185,10 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// Checks that only one process proposes in an epoch (E1).
+    /// Records that `process` acts as the controller of `epoch`, for example by proposing an image.
     ///
     /// # Errors
-    /// E1.
+    /// Fails if another process has already acted as the controller of that epoch (E1).
     pub fn proposes(&mut self, broker: BrokerId, process: u64, epoch: ControllerEpoch) -> Checked {
         let first = *self.proposers.entry(epoch).or_insert((broker, process));
         ensure(first == (broker, process), Invariant::E1, || {
@@ -285,9 +287,13 @@ impl MetadataChecks {
         Ok(grew)
     }
 
-    /// Checks that every leader is in the ISR, and that `min_isr` replicas are in sync as long as
-    /// no volume was lost (R1). Replicas that a move is still adding are not required to be in
-    /// sync, even if `min_isr` was raised together with the replica count.
+    /// Checks two conditions that protect acknowledged records (R1). Every leader must be in its
+    /// partition's ISR. Unless a volume was lost, every ISR must also have at least `min_isr`
+    /// members.
+    ///
+    /// Replicas that are still being added are not required to be in sync. If a partition has fewer
+    /// than `min_isr` other replicas, the required ISR size is the number of those other replicas.
+    /// This can happen when `min_isr` is raised together with the replica count.
     fn check_partitions(image: &Image, volumes_lost: bool) -> Checked {
         for (partition, min_isr, entry) in super::logs::partitions(image) {
             ensure(
@@ -318,8 +324,9 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// Checks M2 for one image. The image must contain every topic whose creation was acknowledged
-    /// earlier, unless the topic was deleted. It must not contain any topic whose creation was
+    /// Checks that an image is consistent with the responses to admin requests (M2). The image must
+    /// contain every topic whose creation was acknowledged earlier, unless the topic was deleted.
+    /// It must not contain any topic whose deletion was acknowledged earlier, or whose creation was
     /// rejected.
     fn check_topics(&self, image: &Image) -> Checked {
         for (topic, (at, name)) in &self.created {
@@ -351,11 +358,11 @@ impl MetadataChecks {
         })
     }
 
-    /// Checks an image that a broker is applying (M1). The image must be committed, and newer than
-    /// the image that the broker applied before.
+    /// Checks an image that a broker is applying.
     ///
     /// # Errors
-    /// M1.
+    /// Fails if the image is not committed, or is not newer than the image that the broker applied
+    /// before (M1).
     pub fn applied(&self, broker: BrokerId, before: At, image: &Image) -> Checked {
         ensure(image.at > before, Invariant::M1, || {
             format!("broker {broker} applied {} after {before}", image.at)
@@ -373,10 +380,13 @@ impl MetadataChecks {
         )
     }
 
-    /// Checks an outgoing control message against its sender's synced state (E1, E2).
+    /// Checks an outgoing election or metadata message against the state that its sender has synced
+    /// to disk.
     ///
     /// # Errors
-    /// E1 or E2.
+    /// Fails if the message is a vote or an acceptance that the synced state does not support, or
+    /// if the sender votes for two candidates in one epoch (E2). Also fails if the sender is a
+    /// second controller in an epoch (E1), or announces an uncommitted image as committed (M1).
     pub fn sent(&mut self, hard: &Hard, process: u64, to: BrokerId, message: &Message) -> Checked {
         let who = hard.broker_id;
         match message {
@@ -438,11 +448,11 @@ impl MetadataChecks {
         }
     }
 
-    /// Checks that a broker never follows a controller whose epoch is older than the epoch on the
-    /// broker's disk.
+    /// Checks the epoch of the controller that a broker follows.
     ///
     /// # Errors
-    /// E2.
+    /// Fails if that epoch is older than the epoch on the broker's disk, because the broker has
+    /// then broken an election promise (E2).
     pub fn follows(&self, hard: &Hard, epoch: ControllerEpoch) -> Checked {
         ensure(epoch >= hard.epoch, Invariant::E2, || {
             format!(
@@ -453,10 +463,11 @@ impl MetadataChecks {
     }
 
     /// Records an acknowledged change of the topic called `name`, and checks that the change is
-    /// committed (M2).
+    /// committed.
     ///
     /// # Errors
-    /// M2.
+    /// Fails if the change is missing from the image in which it was acknowledged, or from a later
+    /// committed image, and no other change has undone it (M2).
     pub fn acknowledged(&mut self, outcome: &Outcome, name: &TopicName, deletes: bool) -> Checked {
         let image = self
             .settled
@@ -503,7 +514,7 @@ impl MetadataChecks {
     /// Records that the creation of a topic was definitively rejected.
     ///
     /// # Errors
-    /// M2 if the topic exists anyway.
+    /// Fails if the newest committed image contains the topic anyway (M2).
     pub fn refused(&mut self, topic: TopicId) -> Checked {
         self.refused.insert(topic);
         self.newest()

@@ -20,7 +20,8 @@ enum Without {
     Commit,
     /// A new coordinator does not restart the members' sessions.
     FreshSessions,
-    /// Commits do not include the member's epoch.
+    /// Members omit their member epoch from offset commits, so the coordinator cannot use the epoch
+    /// to reject a stale commit.
     Epochs,
     /// A coordinator keeps its in-memory state after an append with an unknown outcome.
     Reload,
