@@ -84,7 +84,8 @@ impl Socket {
         self.exchange(&request).await
     }
 
-    /// As [`Self::call`], for a request that already has its header.
+    /// Sends a Kafka request that already has its header, and returns the body of the response. For
+    /// a request without a header, use [`Self::call`].
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> anyhow::Result<Bytes> {
         self.stream.write_all(request).await?;
         loop {

@@ -24,10 +24,11 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// Starts the program.
+    /// Starts the Java program `Transactions.java`, with the JAR files in the directory `jars` on
+    /// its class path.
     ///
     /// # Errors
-    /// When Java cannot be run.
+    /// Fails if Java cannot be run.
     pub(crate) fn start(jars: &Path) -> anyhow::Result<Self> {
         let source = tempfile::Builder::new().prefix("pubsub-bench-").tempdir()?;
         let file = source.path().join("Transactions.java");

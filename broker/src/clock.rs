@@ -72,8 +72,10 @@ pub(crate) fn trusted_ms() -> i64 {
         .read(wall_ms(), steady_ms())
 }
 
-/// Like [`trusted_ms`], but for deletion by age. Returns `None` while the wall clock disagrees with
-/// the trusted time, and after a lasting jump of more than an hour.
+/// Returns the time to use for deleting records by age, which is the same as [`trusted_ms`].
+/// Returns `None` if the wall clock may be wrong, so that nothing is deleted. That is the case
+/// while a sudden change of the wall clock has not been accepted yet, and while the accepted
+/// changes since startup add up to more than an hour.
 pub(crate) fn deletion_ms() -> Option<i64> {
     let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())

@@ -48,7 +48,8 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of requests in flight per connection. Clients send at most five.
+/// The maximum number of requests in flight per connection. This is well above the five requests
+/// that Kafka clients keep in flight by default.
 const UNANSWERED_MAX: usize = 32;
 /// How long a new connection waits while the broker is starting and has not yet loaded the access
 /// grants.
@@ -84,7 +85,8 @@ impl Kafka {
         }
     }
 
-    /// Returns the listener for clients that reach only the address of `node`.
+    /// Configures the listener for clients that can reach only one address of the cluster. The
+    /// listener presents `node` to those clients as the only broker.
     pub(crate) fn behind_one_address(self, node: Node) -> Self {
         Self {
             outside: Some(node),
@@ -287,8 +289,8 @@ impl Conversation {
         }
     }
 
-    /// Waits for a response, and then replaces the request's memory lease with one for the
-    /// response.
+    /// Waits for a response, and then releases the memory that was reserved for the request. A
+    /// large response is charged to the memory budget instead.
     fn respond(
         &self,
         reply: Reply,
@@ -391,7 +393,8 @@ impl Conversation {
     }
 }
 
-/// Returns a response that is written immediately.
+/// Builds the response immediately with `write`, and returns it as a future that is already
+/// complete.
 fn now(mut to: Writer, write: impl FnOnce(&mut Writer)) -> Answer {
     write(&mut to);
     std::future::ready(Some(to.finish())).boxed()

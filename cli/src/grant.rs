@@ -84,7 +84,7 @@ enum Allowed {
     Monitor,
 }
 
-/// Runs one of the commands.
+/// Runs a `pubsub grant` subcommand.
 pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
     match command {
         GrantCommand::Set(args) => {

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 pub struct RetryPolicy {
     /// The upper bound of the first wait.
     pub first: Duration,
-    /// The upper bound of all later waits. The waits double until they reach it.
+    /// The largest upper bound of any wait between attempts. The upper bound starts at `first`, and
+    /// doubles after each retry until it reaches this value.
     pub cap: Duration,
     /// How long to keep retrying, measured from the first attempt. No attempt starts after this
     /// time.

@@ -391,7 +391,9 @@ async fn after_a_failed_batch_no_later_record_overtakes_it() {
 /// The publishes that a broker received: partition, producer id, epoch, sequence and record count.
 type Seen = Arc<Mutex<Vec<(String, String, String, String, usize)>>>;
 
-/// A broker with a topic of four partitions. `answer` decides which publishes fail.
+/// Returns a fake broker with a topic of four partitions, which records each publish in `seen`.
+/// `answer` receives the number of the publish, counted from 1, and returns the error for that
+/// publish, or `None` to accept it.
 fn sequenced(
     seen: &Seen,
     answer: impl Fn(usize) -> Option<Problem> + Clone + Send + Sync + 'static,

@@ -6,18 +6,18 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 use std::time::Duration;
 
-/// One event.
+/// One server-sent event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// The value of the `event:` field.
     pub kind: String,
     /// The last event id at the time this event arrived.
     pub id: String,
-    /// Its data.
+    /// The event's `data:` field, parsed as JSON.
     pub data: Value,
 }
 
-/// An open stream.
+/// An open stream of server-sent events.
 #[derive(Debug)]
 pub struct EventStream {
     response: reqwest::Response,

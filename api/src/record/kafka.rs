@@ -253,8 +253,9 @@ impl Batch {
         Ok((wrap(&batch.kafka_with(count, &records))?, sizes))
     }
 
-    /// Validates a stored Kafka batch, which may be sparse. The checks are those of
-    /// [`Batch::of_kafka`], except that a record may have any number of headers.
+    /// Validates a stored Kafka batch. The batch may be sparse, which means that records were
+    /// removed from it. The checks are those of [`Batch::of_kafka`], except that a record may have
+    /// any number of headers, and the size limit is `LARGE_BATCH_BYTES_MAX`.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].

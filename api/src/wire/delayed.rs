@@ -24,7 +24,7 @@ pub struct Scheduled {
 }
 
 impl Scheduled {
-    /// Creates a response.
+    /// Creates the response to a publish of `count` delayed records that is not a duplicate.
     pub fn new(topic: String, due_ms: i64, count: usize, id: String) -> Self {
         Self {
             topic,
@@ -91,7 +91,8 @@ pub struct DelayedCancelled {
 }
 
 impl DelayedCancelled {
-    /// Creates a response.
+    /// Creates the response which reports that `cancelled` delayed records of `topic` were
+    /// cancelled.
     pub fn new(topic: String, cancelled: u64) -> Self {
         Self { topic, cancelled }
     }

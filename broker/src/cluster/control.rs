@@ -53,7 +53,8 @@ pub(crate) enum ToControl {
         BTreeSet<BrokerId>,
         oneshot::Sender<Result<Outcome, Refusal>>,
     ),
-    /// Hands over this broker's roles and stops. The sender is notified on completion.
+    /// Hands over this broker's roles to other brokers and stops. The channel is notified on
+    /// completion.
     Stop(oneshot::Sender<()>),
 }
 
@@ -78,7 +79,9 @@ impl ControlHandle {
     /// permanently gone.
     ///
     /// # Errors
-    /// Returns [`Refusal::Conflict`] if that is unnecessary or would be wrong.
+    /// Returns [`Refusal::Conflict`] if the cluster still has a controller, or if a majority of the
+    /// voters is not lost. Also returns it if this broker has no cluster metadata, or if a voter in
+    /// `lost` is running with its volume intact.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
@@ -164,7 +167,8 @@ pub(crate) struct ControlParts {
     /// The store for election state and metadata. The mutex only shares the store with the blocking
     /// thread that performs the current write.
     pub(crate) meta: Arc<Mutex<MetaStore>>,
-    /// The durable state at startup. The state machine has the current state.
+    /// This broker's durable election state as it was at startup. This copy is not updated, because
+    /// the state machine holds the current state.
     pub(crate) hard: Hard,
     pub(crate) endpoints: Endpoints,
     pub(crate) peers: PeerClient,

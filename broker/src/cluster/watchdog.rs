@@ -25,7 +25,8 @@ impl WriteCounts {
 /// hung disk.
 pub(crate) struct Watchdog {
     counts: WriteCounts,
-    /// The number of the write that was unfinished at the last check.
+    /// The index of the oldest write that was unfinished at the last check, counted from 0. `None`
+    /// if the writer was idle.
     awaited: Option<u64>,
     checks: u64,
 }

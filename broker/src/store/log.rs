@@ -256,7 +256,8 @@ fn forget_topic(sql: &Connection, partition: TopicPartition) -> rusqlite::Result
     Ok(())
 }
 
-/// Removes the batches and epoch starts at and above `end`, which must lie between two batches.
+/// Truncates a log at `end`, which must lie between two batches. Removes the batches at and above
+/// `end`, and the entries of the leader epochs that start at or above `end`.
 fn truncate(
     transaction: &mut Transaction<'_>,
     draft: &mut Draft<'_>,

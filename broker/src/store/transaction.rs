@@ -117,6 +117,7 @@ pub(super) struct Transaction<'a> {
     pub(super) sql: &'a Connection,
     pub(super) shared: &'a Shared,
     logs: &'a Logs,
+    /// The state that each log used by this transaction will have after the commit. The value is
     /// `None` for a deleted log.
     drafts: BTreeMap<TopicPartition, Option<Draft<'a>>>,
     pub(super) head: Head,
@@ -278,8 +279,10 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Inserts the new head rows in id order, so that SQLite appends them. Stores the file's digest
-    /// if there are new rows or `has_written` is set. Returns the changes to the logs.
+    /// Inserts the new head rows in id order, so that SQLite appends them. Stores the database
+    /// file's digest (whole-file checksum) if there are new rows, or if `has_written` reports that
+    /// the transaction wrote something else. Returns the changes to apply to the logs' in-memory
+    /// state.
     pub(super) fn finish(
         &mut self,
         has_written: bool,

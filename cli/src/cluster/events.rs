@@ -30,7 +30,7 @@ pub(crate) struct EventsArgs {
     connection: Connection,
 }
 
-/// Runs the command.
+/// Runs `pubsub cluster events`.
 pub(super) async fn run(args: EventsArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     if args.follow {

@@ -10,7 +10,7 @@ pub(super) const COUNT_MAX: i64 = 10_000;
 /// A record, and the replica that it came from.
 pub(super) type Received = (Option<BrokerId>, ReadRecord);
 
-/// The newest records so far, by time, partition and offset.
+/// The newest records received so far, ordered by timestamp, then by partition, and then by offset.
 #[derive(Debug)]
 pub(super) struct Newest {
     count: usize,
@@ -26,7 +26,7 @@ impl Newest {
         }
     }
 
-    /// Adds records.
+    /// Adds records, and then drops the oldest records until at most `count` remain.
     pub(super) fn add(&mut self, records: Vec<Received>) {
         let keyed = |one: Received| ((one.1.ts_ms, one.1.partition, one.1.offset), one);
         self.records.extend(records.into_iter().map(keyed));

@@ -35,8 +35,9 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    /// Creates the sink. It tracks what has been read from a pipe only if `commits` is true, which
-    /// means that the consumer commits offsets.
+    /// Creates the sink. `commits` is true if the consumer commits offsets. In that case, if
+    /// standard output is a pipe, a record counts as delivered only after another process has read
+    /// it from the pipe.
     pub(super) fn new(commits: bool) -> Self {
         let is_pipe = fstat(std::io::stdout())
             .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);

@@ -31,7 +31,7 @@ pub(crate) struct CreateAllArgs {
     connection: Connection,
 }
 
-/// Runs the command.
+/// Runs `pubsub topic create-all`.
 pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
     let bytes = read_input(&args.file)
         .map_err(|error| Failure::usage(format!("can't read {}: {error}", args.file.display())))?;

@@ -1,4 +1,5 @@
-//! The controller's main step, which turns heartbeat responses and requests into the next proposal.
+//! The controller's main step. It turns the brokers' heartbeat responses and the queued requests
+//! into the next proposal, which is a new image for the voters to accept.
 
 use super::draft::Draft;
 use super::handover::replaced_leader;
@@ -21,7 +22,7 @@ use std::collections::BTreeSet;
 /// are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
-/// What the controller concludes from the brokers' sessions.
+/// The brokers that need an action from the controller, grouped by the state of their sessions.
 #[derive(Default)]
 struct SessionReview {
     timed_out: BTreeSet<BrokerId>,
@@ -42,8 +43,8 @@ struct Rejection {
 }
 
 impl Control {
-    /// Makes the controller's next proposal, if there is anything to propose. Returns whether it
-    /// was committed immediately.
+    /// Proposes the next image to the voters, if there is anything to propose. Returns whether the
+    /// proposal was committed immediately.
     pub(super) fn pump(&mut self, now: Mono) -> bool {
         let Role::Leading(leading) = &mut self.election.role else {
             return false;
@@ -82,13 +83,15 @@ impl Control {
         matches!(&self.election.role, Role::Leading(leading) if leading.inflight.is_none())
     }
 
-    /// Fences brokers that have timed out or are stopping, unfences brokers that have returned, and
-    /// moves leaderships away from failed storage.
+    /// Fences (marks as unavailable) the brokers that have timed out or are stopping, and unfences
+    /// the brokers that respond again. Also moves partition leaderships away from brokers whose
+    /// storage has failed.
     fn review_sessions(&mut self, now: Mono, draft: &mut Draft, events: &mut Vec<Event>) {
         let review = self.classify_sessions(now, draft);
         self.reject_processes(review.outdated);
 
-        // A fenced broker is unfenced only after it has applied the image that fences it.
+        // Record the image that fences each broker (marks it as unavailable). The broker is
+        // unfenced only after it has applied that image.
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
@@ -191,7 +194,7 @@ impl Control {
         }
     }
 
-    /// Registers the processes that have asked to join, or rejects them.
+    /// Registers the broker processes that have requested to join the cluster, or rejects them.
     fn admit_processes(&mut self, now: Mono, draft: &mut Draft) {
         let own = self.registration();
         let me = self.me;
@@ -209,7 +212,8 @@ impl Control {
                 continue;
             }
 
-            // Another broker's process is admitted only while it responds to heartbeats.
+            // Register the new process of another broker only while that process responds to
+            // heartbeats. The controller's own process is exempt from this check.
             let session = leading
                 .sessions
                 .entry(id)

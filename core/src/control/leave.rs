@@ -15,12 +15,12 @@ use crate::limits::GROUPS_TOPIC;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a broker delays its stop if too few voters are up for a majority even while this broker
-/// runs, in milliseconds. Voters that are only restarting come back within this time. A voter that
-/// is down for longer may never come back, so the broker then stops anyway.
+/// How long a broker delays its stop when the voters lack a majority even with this broker running,
+/// in milliseconds. Voters that are only restarting come back within this time. A voter that is
+/// down for longer may never come back, so the broker then stops anyway.
 const MAJORITY_WITHIN: Mono = 60_000;
 
-/// What a broker is about to do.
+/// Whether a broker will keep running or is about to be stopped, as far as is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
@@ -56,9 +56,9 @@ pub struct Leaving<'a> {
     pub me: BrokerId,
     /// Whether this broker has already been cleared to stop.
     pub going: bool,
-    /// How long this broker has been waiting.
+    /// How long this broker has been waiting until it is safe to stop, in milliseconds.
     pub waited: Mono,
-    /// The intents of the other brokers.
+    /// Whether each of the other brokers will keep running or is also about to be stopped.
     pub others: &'a BTreeMap<BrokerId, Intent>,
     /// Which brokers are waiting to regain their vote, and which have a full disk.
     pub risks: &'a Risks,

@@ -134,7 +134,7 @@ fn checked_default_replication_factor(image: &Image) -> Result<u32, Refusal> {
 }
 
 /// Returns a new topic's default number of replicas: three, or one per broker if there are fewer.
-/// Brokers that are down are counted.
+/// Brokers that are down are counted, but brokers that are being drained are not.
 pub fn default_replication_factor(image: &Image) -> u32 {
     let staying = image
         .brokers
@@ -332,8 +332,8 @@ fn owned_by_other(entry: &TopicEntry) -> Refusal {
     }
 }
 
-/// Rejects a request if the topic's owner differs from `expected`. A topic that does not exist has
-/// no owner.
+/// Rejects a request if the topic's owner has a `uid` other than `expected`. Accepts the request if
+/// the topic has no owner or does not exist.
 pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<(), Refusal> {
     match image.topic_by_name(name) {
         Some((_, entry)) => check_uid(entry, Some(expected)),
@@ -341,7 +341,8 @@ pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<()
     }
 }
 
-/// Rejects a request if the topic's owner differs from `expected`.
+/// Rejects a request if the topic's owner has a `uid` other than `expected`. Accepts the request if
+/// the topic has no owner, or if `expected` is `None`.
 fn check_uid(entry: &TopicEntry, expected: Option<&str>) -> Result<(), Refusal> {
     match (uid(entry.config.owner.as_ref()), expected) {
         (Some(stored), Some(expected)) if stored != expected => Err(owned_by_other(entry)),

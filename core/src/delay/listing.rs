@@ -15,7 +15,7 @@ use uuid::Uuid;
 /// topic that stores them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DelayedQuery {
-    /// Returns a [`Summary`].
+    /// Lists the topic's pending publishes without their records. The response is a [`Summary`].
     List {
         /// Where the listing starts: a due time, and the offset at which a publish was first
         /// stored.
@@ -41,7 +41,8 @@ pub struct Summary {
     pub listed: Vec<Listed>,
 }
 
-/// The records of one publish for one partition.
+/// A summary of one publish: the delayed records that one request sent to one destination
+/// partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
     /// The due time, in milliseconds since the Unix epoch.
@@ -49,16 +50,17 @@ pub struct Listed {
     /// The offset at which the publish was first stored in the internal topic. It stays the same if
     /// the publish is later moved to the end of the log.
     pub origin: Offset,
-    /// The number of records.
+    /// The number of records in the publish.
     pub records: u32,
-    /// The stored size, in bytes.
+    /// The stored size of the publish, in bytes.
     pub bytes: u32,
 }
 
-/// A publish that was read.
+/// One pending publish of delayed records, in the response to `DelayedQuery::Read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// See [`Listed::origin`].
+    /// The offset at which the publish was first stored in the internal topic. See
+    /// [`Listed::origin`].
     pub origin: Offset,
     /// The id of the publish request.
     pub id: Uuid,
@@ -70,11 +72,12 @@ pub struct Found {
 /// the internal log, and across leader changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
-    /// See [`Listed::due_ms`].
+    /// The record's due time, in milliseconds since the Unix epoch. See [`Listed::due_ms`].
     pub due_ms: i64,
-    /// The partition of the internal topic.
+    /// The partition of the internal topic that stores the delayed record.
     pub source: u32,
-    /// See [`Listed::origin`].
+    /// The offset at which the record's publish was first stored in the internal topic. See
+    /// [`Listed::origin`].
     pub origin: Offset,
     /// The record's index in its publish.
     pub index: u32,
@@ -140,7 +143,8 @@ impl FromStr for Cursor {
 /// The publishes that form one page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Each publish, with the indices of its records on the page.
+    /// The publishes on the page. Each entry has the cursor of the publish's first record, and the
+    /// range of indices of the records that are on this page.
     pub parts: Vec<(Cursor, Range<u32>)>,
     /// Where the next page starts; `None` on the last one.
     pub next: Option<Cursor>,

@@ -96,9 +96,10 @@ pub(super) enum Key {
     /// producer id.
     Pending(Position, u64),
     Ended(GroupId, u64),
-    /// The highest epoch of any group so far.
+    /// The key of the highest epoch that any consumer group has had so far.
     Epochs,
-    /// The highest delivery number of any receipt so far.
+    /// The key of the highest delivery number so far. Each delivery of a job to a worker gets a new
+    /// number, which makes its receipt unique.
     Deliveries,
     /// The key of an empty record that a new coordinator writes before it replays its log.
     Barrier,
@@ -174,7 +175,8 @@ impl Key {
     }
 }
 
-/// Returns the record of a group that has members, or its tombstone.
+/// Returns the log record that stores a group's members and their assignments. If `membership` is
+/// `None`, returns the tombstone that deletes them.
 pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Record {
     let value = membership.map(|membership| serde_json::to_vec(membership).expect("plain data"));
     (format!("g/{}", group.as_str()).into_bytes(), value)
@@ -203,7 +205,8 @@ pub(super) fn of_member(
     )
 }
 
-/// Returns the record of a committed offset, or its tombstone.
+/// Returns the log record that stores a committed offset. If `finished` is `None`, returns the
+/// tombstone that deletes the committed offset.
 pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> Record {
     let Position(reader, topic, partition) = position;
     let key = match reader {
@@ -217,7 +220,8 @@ pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> R
     )
 }
 
-/// Returns the record of a transactional id, or its tombstone.
+/// Returns the log record that stores the state of a transactional id. If `entry` is `None`,
+/// returns the tombstone that deletes that state.
 pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize>) -> Record {
     (
         format!("t/{id}").into_bytes(),
@@ -268,7 +272,8 @@ pub(super) fn of_queue(
     )
 }
 
-/// Returns the record of a group's settings for a topic, or its tombstone.
+/// Returns the log record that stores a group's work queue settings for a topic. If `settings` is
+/// `None`, returns the tombstone that deletes the settings.
 pub(super) fn of_settings(group: &GroupId, topic: TopicId, settings: Option<&Settings>) -> Record {
     let key = format!("s/{}/{}", group.as_str(), topic.0);
     (
@@ -303,7 +308,9 @@ pub(super) fn of_epochs(epochs: u64) -> Record {
     )
 }
 
-/// Returns the record of the highest delivery number so far, including deleted queues.
+/// Returns the log record that stores the highest delivery number so far. Each delivery of a job to
+/// a worker gets a new number. The record preserves this counter even if the work queues that used
+/// the numbers are deleted.
 pub(super) fn of_deliveries(deliveries: u64) -> Record {
     (
         DELIVERIES.as_bytes().to_vec(),

@@ -43,8 +43,8 @@ pub enum Operation {
     /// log start offset of each partition of the dead-letter topic. Ranges below those offsets are
     /// deleted first.
     Read(Vec<Offset>),
-    /// Starts a redrive step by logging an intent. The intent covers those dead letters in the plan
-    /// that have not been redriven yet.
+    /// Starts a redrive step by logging an intent, which lists the batches to publish. The intent
+    /// covers those dead letters in the plan that have not been redriven yet.
     Begin(Plan),
     /// Finishes the redrive step whose intent has this id. The caller must first ensure that all
     /// batches of the intent are committed.
@@ -76,11 +76,11 @@ pub enum Outcome {
 /// redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// A random id.
+    /// A random id that identifies this plan, and the intent that is created from it.
     pub id: Uuid,
-    /// The topic that receives the copies.
+    /// The work queue's topic, to which the dead letters are copied.
     pub topic: TopicId,
-    /// The partition of the dead-letter topic.
+    /// The partition of the dead-letter topic that holds the plan's dead letters.
     pub partition: u32,
     /// The offset ranges of the dead-letter partition that the plan covers, in ascending order.
     /// `candidates` must list all dead letters in these ranges that this queue has to redrive.
@@ -102,7 +102,7 @@ pub struct Candidate {
     /// Whether a Kafka client wrote the record. Records from Kafka clients cannot share a batch
     /// with records from other clients.
     pub is_kafka: bool,
-    /// The size of the copy, in bytes.
+    /// The size of the record that the redrive will publish for this dead letter, in bytes.
     pub bytes: usize,
 }
 
@@ -112,9 +112,9 @@ pub struct Candidate {
 pub struct Intent {
     /// The id of the `Plan` from which this intent was created.
     pub id: Uuid,
-    /// The topic that receives the copies.
+    /// The work queue's topic, to which the dead letters are copied.
     pub topic: TopicId,
-    /// The partition of the dead-letter topic.
+    /// The partition of the dead-letter topic that holds the intent's dead letters.
     pub partition: u32,
     /// The producer id of the batches.
     pub producer: Uuid,
@@ -148,7 +148,8 @@ pub(super) struct Ledger {
     marks: BTreeMap<u32, Marks>,
     /// The most recently redriven jobs, oldest first.
     recent: VecDeque<u64>,
-    /// The producer id, and the last epoch that it has used.
+    /// The producer id under which dead letters are redriven, and the last producer epoch that was
+    /// used with that id.
     producer: Option<(Uuid, u16)>,
     intent: Option<Intent>,
 }
@@ -217,7 +218,8 @@ impl Ledger {
             return (Outcome::TooManyRanges, None);
         }
 
-        // A dead letter may have been written twice, so copy each job only once.
+        // The same failed job may have been written to the dead-letter topic twice. Skip such
+        // duplicates, so that each job is redriven only once.
         let mut jobs: BTreeSet<u64> = new.iter().map(|one| one.job).collect();
         for job in &self.recent {
             jobs.remove(job);

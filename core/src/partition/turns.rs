@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     members: BTreeSet<TopicPartition>,
-    /// The next turn goes to the first member at or after this partition in key order.
+    /// The next turn goes to the first partition in `members` that sorts at or after this
+    /// partition.
     cursor: Option<TopicPartition>,
 }
 
@@ -35,7 +36,8 @@ impl Turns {
         self.members.iter().copied()
     }
 
-    /// Returns the partition whose turn it is. It stays a member.
+    /// Returns the partition whose turn it is, and moves on to the next turn. The returned
+    /// partition stays in the set.
     pub(super) fn advance(&mut self) -> Option<TopicPartition> {
         let ahead = self
             .cursor

@@ -8,7 +8,8 @@ use crate::ids::{BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, TopicPartition};
 use crate::partition::summary::LogSummary;
 use serde::{Deserialize, Serialize};
 
-/// The body of a request.
+/// The body of a `POST /internal/notices` request, which carries notices from one broker to
+/// another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Envelope {
     /// The sender's cluster.
@@ -17,7 +18,7 @@ pub struct Envelope {
     pub from: BrokerId,
     /// The intended receiver.
     pub to: BrokerId,
-    /// In the order of sending.
+    /// The notices, in the order in which they were sent.
     pub notices: Vec<Notice>,
 }
 

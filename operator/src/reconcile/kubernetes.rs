@@ -32,8 +32,8 @@ impl Pass<'_> {
     }
 
     /// Like [`Pass::exists`], but also requires that the object is not being deleted. This queries
-    /// the API server, because the watch cache can lag briefly. The lag matters when all objects of
-    /// a namespace are deleted at once.
+    /// the API server, because the watch cache can lag briefly. When all objects of a namespace are
+    /// deleted at once, the cache could still show an object as not being deleted.
     pub(super) async fn stays(&self, owner: &Owner) -> Result<bool, kube::Error> {
         self.is_there(owner, |found| found.deletion_timestamp.is_none())
             .await

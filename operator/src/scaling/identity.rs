@@ -17,7 +17,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Returns the cluster that the status ConfigMap records.
+    /// Parses the cluster identity from the entries of the operator's status ConfigMap. Returns
+    /// `None` if no cluster id is recorded there.
     pub(super) fn read(status: &BTreeMap<String, String>) -> Option<Self> {
         let id = status.get(ID).filter(|id| !id.is_empty())?.clone();
         let claims = status

@@ -109,9 +109,9 @@ pub struct Cost {
     pub service: Ms,
 }
 
-/// Returns the publishing pauses caused by each fault that has a `kind`, in chronological order.
-/// The measurement for a fault ends when the next fault with a `kind` begins. For the last fault,
-/// it ends at the last acknowledgement of the run.
+/// Returns the publishing pauses caused by each measured fault, in chronological order. A fault is
+/// measured if its `kind` field is set. The measurement for a fault ends when the next measured
+/// fault begins. For the last fault, it ends at the last acknowledgement of the run.
 pub fn costs(history: &History) -> Vec<Cost> {
     let each = acknowledgements(history);
     let mut all: Vec<Ms> = each.values().flatten().copied().collect();

@@ -1,4 +1,4 @@
-//! Operators that are stopped and restarted.
+//! Tests in which the operator is stopped and restarted.
 
 use super::{figure, release};
 use anyhow::{Context, bail};

@@ -73,7 +73,7 @@ async fn described(topic: &Topic, via: u32) -> anyhow::Result<Value> {
     Ok(response.json()["partitions"].clone())
 }
 
-/// Waits until a field of a partition has a value.
+/// Waits until broker `via` describes the given partition with the value `expected` in `field`.
 async fn await_partition(
     topic: &Topic,
     via: u32,
@@ -115,7 +115,8 @@ async fn call<T>(
     result
 }
 
-/// Writes a list that has one topic.
+/// Writes a Kafka request's list of topics with a single entry: the topic `name` and its
+/// `partitions`.
 fn one_topic<'a, T>(
     to: &'a mut Writer,
     name: &str,

@@ -36,7 +36,8 @@ pub(super) struct PeekClient {
 }
 
 impl PeekClient {
-    /// Sends a peek to the partition's leader. Returns `None` if no result is currently available.
+    /// Sends a peek, which is a request for a work queue's next jobs, to the partition's leader.
+    /// Returns `None` if the leader is unknown, does not respond in time, or cannot serve the peek.
     pub(super) async fn find(&self, peek: &Peek) -> Option<Found> {
         let image = self.control.images.borrow().clone()?;
         let leader = image.partition(peek.place)?.leader?;
@@ -55,8 +56,9 @@ impl PeekClient {
     }
 }
 
-/// Peeks at a partition that this broker leads. Returns immediately if there are new records.
-/// Otherwise waits until records arrive or the peek's wait time expires.
+/// Serves a peek, which is a request for a work queue's next jobs, on a partition that this broker
+/// leads. Returns immediately if there are new records. Otherwise waits until records arrive or the
+/// peek's wait time expires.
 pub(crate) async fn found_here(
     replicas: &ReplicasHandle,
     store: &Store,

@@ -29,7 +29,7 @@ pub(in crate::group) struct Header {
     generation: i32,
     state: State,
     protocol: String,
-    /// The leader's name.
+    /// The name of the group leader, which is the member that computes the assignment.
     leader: Option<ConsumerId>,
     /// Whether the assignments stored with the members were computed for the current generation.
     is_assigned: bool,
@@ -60,13 +60,14 @@ pub(in crate::group) struct Member {
 #[derive(Clone, Debug, Default)]
 pub(in crate::group) struct Group {
     header: Header,
-    /// Keyed by member name. A static member's name is its instance id.
+    /// The members, keyed by name. A static member's name is its instance id. Any other member's
+    /// name is its member id.
     members: BTreeMap<ConsumerId, Member>,
     /// The time at which the current phase of the rebalance times out. Members that have not sent
     /// their request by then are removed.
     deadline: Mono,
-    /// The header as last written to the log. `changed` lists the members whose log records are out
-    /// of date.
+    /// The header as last written to the log. `None` if the log has no header for this group. The
+    /// next field, `changed`, lists the members whose log records are out of date.
     logged: Option<Header>,
     changed: BTreeSet<ConsumerId>,
 }
@@ -110,7 +111,7 @@ impl Group {
         };
     }
 
-    /// Returns whether the log has no records of this group.
+    /// Returns whether the group has no members and is no longer stored in the coordinator's log.
     pub(in crate::group) fn is_forgotten(&self) -> bool {
         self.is_empty() && self.logged.is_none()
     }
@@ -262,9 +263,10 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<Outcome, GroupError> {
         match self.heartbeat(now, (id, generation)) {
-            // A leader whose own partitions were revoked rejoins immediately. That can start the
-            // next rebalance before the other members have fetched their assignments. Ignore the
-            // rebalance here, so that those members still receive their assignments.
+            // If the new assignment revokes partitions from the group leader, the leader rejoins
+            // immediately. That can start the next rebalance before the other members have fetched
+            // their assignments. Ignore the rebalance here, so that those members still receive
+            // their assignments.
             Err(GroupError::Rebalancing) if self.header.is_assigned => {}
             checked => checked?,
         }

@@ -18,7 +18,7 @@ struct Known {
     committed: Vec<Batch>,
     /// The broker and process that led each epoch.
     leaders: BTreeMap<LeaderEpoch, (BrokerId, u64)>,
-    /// The most recent log start offset that a leader reported. Records below it may be deleted.
+    /// The highest log start offset that any leader has reported. Records below it may be deleted.
     start: Offset,
     /// The number of this partition's replicas that may have been lost together with a broker's
     /// volume.
@@ -181,11 +181,14 @@ impl LogChecks {
         self.shown.retain(|(id, _), _| *id != broker);
     }
 
-    /// Checks that a write to a replica deletes, truncates or trims the log only as far as T1 and
-    /// R5 permit. Call this before the write is applied.
+    /// Checks that a write to a replica removes only data that may be removed. Call this before the
+    /// write is applied.
     ///
     /// # Errors
-    /// T1 or R5.
+    /// Fails if:
+    /// - the write deletes a log although `tombstoned` is false, so the topic was not deleted (T1),
+    /// - the high watermark is not between the log start and the log end (T1), or
+    /// - the write truncates the log below the replica's high watermark (R5).
     pub fn written(
         &mut self,
         broker: BrokerId,
@@ -232,11 +235,16 @@ impl LogChecks {
         })
     }
 
-    /// Checks a process's view of a replica, and records the batches that a leader commits. Returns
-    /// the newly committed batches.
+    /// Checks the state that a broker's process reports for a replica, and records the batches that
+    /// a leader commits. Returns the newly committed batches.
     ///
     /// # Errors
-    /// R1 to R4, or R6.
+    /// Fails if:
+    /// - a leader lacks committed records (R1),
+    /// - the log differs from the committed records below its high watermark (R2),
+    /// - the high watermark or a leader's log end decreases within a leader epoch (R3),
+    /// - two processes lead in the same leader epoch (R4), or
+    /// - a follower's high watermark is above the end of the committed records (R6).
     pub fn shows(
         &mut self,
         broker: BrokerId,
@@ -322,15 +330,16 @@ impl LogChecks {
         Ok(extended)
     }
 
-    /// Forgets a replica that a process no longer reports.
+    /// Discards the last reported state of a replica. Call this when the broker's process no longer
+    /// reports the replica.
     pub fn hidden(&mut self, broker: BrokerId, partition: TopicPartition) {
         self.shown.remove(&(broker, partition));
     }
 
-    /// Checks that an in-sync replica holds every committed record on its disk (R1).
+    /// Checks that an in-sync replica holds every committed record on its disk.
     ///
     /// # Errors
-    /// R1.
+    /// Fails if a committed record is missing from the disk, or differs there (R1).
     pub fn in_sync(
         &mut self,
         broker: BrokerId,
@@ -372,11 +381,11 @@ impl LogChecks {
             .map(|(_, leader)| *leader)
     }
 
-    /// Checks that the partition's newest leader has the batches that were just committed (R1). The
+    /// Checks that the partition's newest leader has the batches that were just committed. The
     /// check is needed because those batches may have been committed by an earlier leader.
     ///
     /// # Errors
-    /// R1.
+    /// Fails if `log`, which is the newest leader's log, lacks one of the batches (R1).
     pub fn leader_has(&self, partition: TopicPartition, batches: &[Batch], log: &Log) -> Checked {
         let held = batches
             .iter()
@@ -386,10 +395,10 @@ impl LogChecks {
         })
     }
 
-    /// Checks the batches returned to a reader (R6).
+    /// Checks the batches that were returned to a reader.
     ///
     /// # Errors
-    /// R6.
+    /// Fails if the batches differ from the committed batches that start at `from` (R6).
     pub fn read(&self, partition: TopicPartition, from: Offset, batches: &[Batch]) -> Checked {
         let Some(last) = batches.last() else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The rates of publishing and reading.
+//! Tests of the quotas that limit a tenant's rates of publishing and reading.
 
 use super::*;
 use pubsub_client::Client;
@@ -42,9 +42,9 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
         Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
         Team::create(&cluster, 1, json!({PUBLISH: SLOW}))
     );
-    // Wait until the brokers have exchanged usage reports, which is shown by all three replicas
-    // being counted. A broker uses the first report from another broker only as a baseline, so
-    // usage before that report would not count against the quota.
+    // Wait until the brokers have exchanged usage reports. They have done so once the tenant's
+    // stored bytes include all three replicas. A broker uses the first report from another broker
+    // only as a baseline, so usage before that report would not count against the quota.
     team.administrator().publish(1, LARGE).await.expect(200);
     team.await_description("all replicas are counted", |described| {
         stored_bytes(described) >= 3 * LARGE
