@@ -89,7 +89,7 @@ pub enum JobState {
 }
 
 impl JobState {
-    /// Every state.
+    /// All job states.
     pub const ALL: [Self; 3] = [Self::InFlight, Self::Waiting, Self::DeadLettering];
 
     /// Returns the state's name in the API.
@@ -115,7 +115,7 @@ pub struct JobId {
 }
 
 impl JobId {
-    /// Identifies the job of a record.
+    /// Creates the id of the job for the record at this partition and offset.
     pub fn new(partition: u32, offset: Offset) -> Self {
         Self { partition, offset }
     }

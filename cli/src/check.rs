@@ -61,7 +61,7 @@ struct Report {
     partitions: Vec<PartitionReport>,
 }
 
-/// Compares all replicas.
+/// Runs `pubsub check`, which compares the replicas of each selected partition of a topic.
 pub(crate) async fn run(args: CheckArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let topic = client.admin().topic(&args.topic).await?;

@@ -223,7 +223,8 @@ fn finished_manifest(dir: &Path) -> Result<Manifest, Failure> {
 }
 
 impl<'a> Restore<'a> {
-    /// Returns whether both the cluster and the storage still respond.
+    /// Returns whether the cluster still responds and, if the backup is in a bucket, whether the
+    /// bucket does too.
     async fn can_continue(&self) -> bool {
         !matches!(self.origin, Origin::Bucket(bucket) if bucket.has_failed())
             && Failures::can_continue(&self.client).await
@@ -488,7 +489,8 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
         Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    // The saved `min_isr` may exceed the replication factor that `--rf` sets.
+    // Use the saved `min_isr` only if `--rf` is not given, because it may exceed the replication
+    // factor that `--rf` sets.
     let min_isr = rf.is_none().then_some(topic.config.min_isr);
     let request = TopicCreation::named(topic.name.clone())
         .with_partitions(Some(topic.partitions))

@@ -110,7 +110,8 @@ impl Backup {
         self.transport.send(request).await.map(drop)
     }
 
-    /// Returns a page of committed offsets and acknowledged jobs; the first cursor is 0.
+    /// Returns a page of committed offsets and acknowledged jobs. Pass 0 as `cursor` for the first
+    /// page, and the previous page's `next` for each later page.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -136,7 +137,8 @@ impl Backup {
             .map(drop)
     }
 
-    /// Returns a page of delayed records; the first cursor is 0.
+    /// Returns a page of delayed records. Pass 0 as `cursor` for the first page, and the previous
+    /// page's `next` for each later page.
     ///
     /// # Errors
     /// See [`CallError`].

@@ -1,4 +1,5 @@
-//! A group's open jobs and its total lag.
+//! Admin calls that list and retry a work queue's unfinished jobs, and that return a group's total
+//! lag.
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The default number of topics that are reconciled concurrently. It is just enough to keep the
 /// brokers and the API server busy.
 const CONCURRENCY_DEFAULT: usize = 32;
-/// The highest concurrency that can be configured.
+/// The highest number of concurrently reconciled topics that can be configured.
 const CONCURRENCY_MAX: usize = 256;
 
 /// Manages the topics of a Pubsub cluster from Kubernetes Topic resources, and reports their status.
@@ -157,11 +157,12 @@ impl Watched {
 pub struct Installation {
     /// The namespaces whose Topics are reconciled.
     pub watched: Watched,
-    /// Namespace of the Lease and of the brokers.
+    /// The namespace of the brokers and of the operator's leader election Lease.
     pub namespace: String,
-    /// The name under which this operator holds the Lease.
+    /// The name under which this operator holds the Kubernetes Lease that is used for leader
+    /// election.
     pub identity: String,
-    /// Name of the Lease.
+    /// The name of the Kubernetes Lease that the operator uses for leader election.
     pub lease: String,
 }
 
@@ -169,7 +170,8 @@ pub struct Installation {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub place: Installation,
-    /// Namespaces whose Topics may adopt topics that belong to no namespace.
+    /// The namespaces whose `Topic` objects may take ownership of an existing topic on the brokers
+    /// that belongs to no namespace.
     pub adopters: Watched,
     /// `None` if tenancy is disabled. Otherwise the operator watches all namespaces, and this field
     /// lists the namespaces that are not tenants but whose resources are still reconciled.
@@ -183,18 +185,19 @@ pub struct Config {
     pub ca_pem: Option<Vec<u8>>,
     /// Whether to connect to brokers only with TLS.
     pub tls_only: bool,
-    /// The brokers' StatefulSet.
+    /// The name of the brokers' StatefulSet.
     pub statefulset: Option<String>,
     /// The interval at which each topic is reconciled again even if nothing has changed.
     pub resync: Duration,
     /// How long the deletion of a Topic waits for unavailable brokers before its finalizer is
     /// removed anyway.
     pub deletion_deadline: Duration,
-    /// How long the `Ready` condition may rely on the last observation of the brokers.
+    /// How long an object's `Ready` condition is left unchanged while the operator cannot observe
+    /// the brokers. The time is counted from the last successful observation.
     pub observation_age: Duration,
     /// The number of topics that are reconciled concurrently.
     pub concurrency: usize,
-    /// How long the Lease is valid without renewal.
+    /// How long the leader election Lease is valid without renewal.
     pub lease_duration: Duration,
     /// The host name or address to listen on.
     pub host: String,

@@ -214,7 +214,7 @@ pub(crate) fn broker(id: u32) -> BrokerDescription {
     .expect("a description")
 }
 
-/// A cluster of three brokers.
+/// Returns an observation of a cluster that has three brokers, a controller and, if given, `topic`.
 pub(crate) fn observed(topic: Option<TopicDescription>) -> Observed {
     Observed {
         topic,

@@ -9,7 +9,8 @@ use std::path::Path;
 
 const LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Writes the zone, or an empty file if the node has none.
+/// Writes the zone of the Kubernetes node `node` to `file`. The file is left empty if the node has
+/// no zone label.
 pub(crate) async fn write(node: &str, file: &Path) -> anyhow::Result<()> {
     // Keep a zone that was already written. Init containers run again after a node reboots, when
     // the API server may be down too. The pod is still on the same node, so the zone has not

@@ -35,7 +35,8 @@ impl Backoff {
         }
     }
 
-    /// Returns the delay after this many attempts, in milliseconds.
+    /// Returns the delay before a job's next attempt, in milliseconds. `attempts` is the number of
+    /// attempts that have failed so far.
     pub fn delay_ms(&self, attempts: u32) -> u64 {
         let exponent = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
         // Cap the factor, because an initial delay of 0 times infinity would be NaN.

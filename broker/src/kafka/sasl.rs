@@ -53,11 +53,12 @@ impl Conversation {
         }
     }
 
-    /// Serves the SASL message that follows `SaslHandshake` version 0. An empty frame reports
-    /// success.
+    /// Serves the SASL message that follows `SaslHandshake` version 0. If the login succeeds, the
+    /// response is an empty frame.
     ///
     /// # Errors
-    /// [`Ended::LoginFailed`], because closing the connection is the only way to reject the login.
+    /// Returns [`Ended::LoginFailed`] if the login fails. That error closes the connection, which
+    /// is the only way to reject a login in this version.
     pub(super) fn authenticate_raw(&mut self, message: &[u8]) -> Begun {
         self.log_in(requests::token_in(message))
             .map_err(Ended::LoginFailed)?;

@@ -1,5 +1,8 @@
-//! Counting, listing and cancelling a topic's delayed records. Every partition of the internal
-//! delay topic is queried, because this broker may not know all partitions of the target topic yet.
+//! Counts, lists and cancels a topic's delayed records.
+//!
+//! Delayed records wait in the internal delay topic, in a partition that depends on their
+//! destination partition. This broker may not know all partitions of the destination topic yet, so
+//! it queries every partition of the delay topic.
 
 mod leader;
 pub(crate) mod read;
@@ -39,7 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// commit is started once this time has passed.
 const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
-/// One page of a topic's pending records.
+/// One page of a topic's pending delayed records.
 #[derive(Default)]
 pub(crate) struct PendingPage {
     /// The total number of pending records in the topic, including those on other pages.
@@ -166,10 +169,11 @@ impl Service {
         Ok(publishes.collect())
     }
 
-    /// Cancels the pending records of one publish request, and returns their number.
+    /// Cancels the pending delayed records of the publish request `id`, and returns their number.
     ///
     /// # Errors
-    /// `DELAYED_RECORD_NOT_FOUND` if there are none, and as [`Service::cancel_all_delayed`].
+    /// `DELAYED_RECORD_NOT_FOUND` if that request has no pending records. The other errors are the
+    /// same as for [`Service::cancel_all_delayed`].
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the records may be cancelled.
@@ -302,8 +306,9 @@ impl Service {
         }
     }
 
-    /// Sends a query to the leader of the partition `source`. Retries for up to `RETRY_WAIT` after
-    /// transient errors that changed nothing.
+    /// Sends a query about the delayed records of `topic` to the leader of `source`, which is a
+    /// partition of the internal delay topic. Retries for up to `RETRY_WAIT` after transient errors
+    /// that changed nothing.
     async fn query_delayed<T: DeserializeOwned>(
         &self,
         source: TopicPartition,
@@ -348,7 +353,9 @@ impl Service {
         }
     }
 
-    /// Serves another broker's query. Records that are read count against the memory budget.
+    /// Serves another broker's query about the delayed records of `topic`. `source` is the
+    /// partition of the internal delay topic to query. Records that are read count against the
+    /// memory budget.
     pub(super) async fn serve_delayed(
         &self,
         source: TopicPartition,

@@ -28,7 +28,8 @@ use tokio::time::Instant;
 /// How long a lookup is retried while a leader changes or a key index catches up.
 const RETRY_FOR: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a leader may take to confirm its leadership and update its indexes.
+/// How long a partition's leader may take, during a lookup, to confirm that it is still the leader
+/// and to bring its key indexes up to date.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 

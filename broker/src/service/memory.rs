@@ -280,13 +280,13 @@ impl Lease {
         if self.0.is_none() {
             return response.into();
         }
-        // Normally, do not shrink the buffer, although it may have spare capacity from growing by
-        // doubling. glibc reuses memory blocks only up to the largest size that has been freed so
-        // far. If buffers were shrunk before being freed, glibc would have to map new pages for
-        // every response.
+        // The buffer may have spare capacity, because it grew by doubling. Normally, do not shrink
+        // it. glibc reuses memory blocks only up to the largest size that has been freed so far. A
+        // shrunk buffer would be freed at a smaller size than the next response's buffer grows to,
+        // so glibc would have to map new pages for every response.
         //
-        // Shrink the buffer only if its spare capacity is excessive, or if it exceeds the memory
-        // that is reserved for a large record.
+        // Shrink the buffer only if its spare capacity is excessive, or if its capacity exceeds the
+        // memory that is reserved for a large record.
         let spare = response.capacity() - response.len();
         if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();
@@ -403,8 +403,8 @@ impl Backlog {
         }
     }
 
-    /// Records how many bytes are unwritten. A link that makes any progress is not considered
-    /// stalled, however long its backlog lasts.
+    /// Records how many bytes are still waiting to be written on the link. A link that makes any
+    /// progress is not considered stalled, however long its backlog lasts.
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes <= PIECE_BYTES {

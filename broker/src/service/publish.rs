@@ -383,8 +383,8 @@ pub(crate) struct AppendOptions {
     pub(crate) forward: bool,
 }
 
-/// Appends that make a single attempt, for clients that retry on their own. These clients get the
-/// leader's error unchanged.
+/// Methods that make a single attempt to append, for clients that retry on their own. These clients
+/// get the leader's error unchanged.
 impl Service {
     /// Starts an append, and returns a future that waits for the acknowledgement.
     ///

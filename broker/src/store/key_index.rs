@@ -31,7 +31,7 @@ const FORMAT: &[u8] = b"key index 2";
 /// is being rebuilt, must stop at the usual limit.
 const NEAR_OFFSETS: u64 = 10_000;
 
-/// The indexes of one volume.
+/// The key indexes of all replicas on one volume.
 pub(crate) struct KeyIndex {
     hasher: Hmac<Sha256>,
     file: IndexFile,
@@ -42,7 +42,8 @@ pub(crate) struct KeyIndex {
 struct State {
     logs: HashMap<TopicPartition, Log>,
     last_id: i64,
-    /// The number of entries in memory, across all logs.
+    /// The number of index entries that are in memory and not yet saved to the index file, across
+    /// all replicas.
     unsaved: usize,
     /// The ids of discarded replica indexes, whose entries may still have to be deleted from the
     /// file.
@@ -60,10 +61,10 @@ struct Log {
     /// The value of the store's truncation counter when this index was last verified against the
     /// log. If the counter has changed since, the index must be verified again.
     verified: Option<u64>,
-    /// Compaction has removed the tombstones below this offset, and the file still has their
-    /// entries.
+    /// If set, compaction has removed the log's tombstones below this offset, but their entries
+    /// have yet to be deleted from the index file.
     tombstones_end: Option<Offset>,
-    /// The file has no entries below this offset.
+    /// The index file has no entries of this replica below this offset.
     swept_start: Offset,
 }
 
@@ -119,7 +120,7 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the bytes of the file and its write-ahead log.
+    /// Returns the total size of the index file and its write-ahead log, in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.file.bytes()
     }
@@ -130,8 +131,8 @@ impl KeyIndex {
         let _ = self.file.scrub().await;
     }
 
-    /// Registers a compaction. Must be called after the compaction has chosen its range and before
-    /// it removes anything. See [`Mark::compactions`].
+    /// Counts a compaction in [`Mark::compactions`], so that concurrent lookups can detect it. Must
+    /// be called after the compaction has chosen its range and before it removes anything.
     pub(crate) async fn begin_compaction(&self, partition: TopicPartition) {
         if let Some(log) = self.state.lock().await.logs.get_mut(&partition) {
             log.mark.compactions += 1;
@@ -203,8 +204,9 @@ impl KeyIndex {
             .map(|log| log.mark)
     }
 
-    /// Returns whether an index that lags by `lag` offsets may add entries without waiting for a
-    /// save.
+    /// Returns whether an index that is `lag` offsets behind its log may add more entries in
+    /// memory. If not, the index must wait until unsaved entries have been written to the index
+    /// file.
     pub(super) async fn has_memory(&self, lag: u64) -> bool {
         let most = if lag <= NEAR_OFFSETS {
             2 * KEY_INDEX_UNSAVED_MAX

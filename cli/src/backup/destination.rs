@@ -19,8 +19,8 @@ pub(super) enum Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// Saves an unfinished manifest. Does nothing for a bucket, where checkpoints record the
-    /// progress instead.
+    /// Saves the manifest of a backup that is still in progress. Does nothing for a bucket, where
+    /// checkpoints record the progress instead.
     pub(super) fn save_progress(self, manifest: &Manifest) -> Result<(), Failure> {
         match self {
             Self::Directory(dir) => manifest.store(dir),
@@ -88,7 +88,7 @@ enum LinesTo<'a> {
 }
 
 impl LineWriter<'_> {
-    /// Adds one value.
+    /// Appends one line. `line` is a serialized JSON value without a trailing newline.
     pub(super) async fn write(&mut self, mut line: Vec<u8>) -> Result<(), Failure> {
         line.push(b'\n');
         self.saved.entries += 1;
@@ -188,7 +188,9 @@ impl<'a> ChunkWriter<'a> {
 }
 
 impl LogWriter<'_> {
-    /// Discards everything written so far, because the partition now starts at `start`.
+    /// Discards everything written so far, and restarts the partition's backup at the offset
+    /// `start`. This is needed when retention deletes records before they are saved, because the
+    /// backup would otherwise have a gap in its offsets.
     pub(super) fn restart(&mut self, start: Offset) -> Result<(), Failure> {
         match self {
             Self::File { file, records } => {

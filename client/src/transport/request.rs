@@ -12,7 +12,8 @@ use std::time::Duration;
 pub enum Effect {
     /// The request is idempotent, or the caller accepts that it may be applied twice.
     Repeatable,
-    /// An attempt with an unknown outcome fails the request with [`super::CallError::Unknown`].
+    /// The request is not retried after an attempt whose outcome is unknown. It fails with
+    /// [`super::CallError::Unknown`] instead.
     Once,
 }
 

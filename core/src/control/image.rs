@@ -91,8 +91,9 @@ pub struct Image {
     pub brokers: BTreeMap<BrokerId, BrokerEntry>,
     /// The existing topics.
     pub topics: Topics,
-    /// Deleted topics, each with the version that deleted it. Only a tombstone authorizes deleting
-    /// a replica's data (T1).
+    /// The tombstones: each deleted topic, with the version of the image that deleted it. A broker
+    /// deletes a topic's data only if the topic has a tombstone, and never merely because the topic
+    /// is missing from the image (invariant T1).
     pub tombstones: BTreeMap<TopicId, u64>,
     /// The grants, by name.
     #[serde(default, skip_serializing_if = "is_empty")]
@@ -108,7 +109,8 @@ pub struct Image {
     /// When a scheduled backup last succeeded, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_ms: Option<i64>,
-    /// The current or last rebalance.
+    /// The current or last rebalance, which moves partitions between brokers to even out their
+    /// load.
     #[serde(default, skip_serializing_if = "Balancing::is_default")]
     pub balancing: Balancing,
     /// The tenants, which are the teams that share the cluster.
@@ -120,7 +122,8 @@ fn is_empty(grants: &GrantSpecs) -> bool {
     grants.is_empty()
 }
 
-/// One change to an image. See the module documentation.
+/// One change to an image. An operation contains the resulting values instead of the request that
+/// led to them, so applying it is plain assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
@@ -149,7 +152,7 @@ pub enum Op {
         /// The new partitions, which follow the existing ones.
         partitions: Vec<PartitionEntry>,
     },
-    /// Deletes a topic and leaves a tombstone.
+    /// Deletes a topic, and records the deletion in the image's `tombstones`.
     DeleteTopic { id: TopicId },
     /// Replaces the set of voters. At most one voter may be added or removed at a time.
     SetVoters {
@@ -164,7 +167,7 @@ pub enum Op {
     },
     /// Replaces the keys that verify service account tokens.
     SetAccountKeys {
-        /// The keys, as Kubernetes publishes them.
+        /// The keys that verify service account tokens, as Kubernetes publishes them.
         keys: serde_json::Value,
     },
     /// Creates, replaces or deletes a tenant.
@@ -186,15 +189,15 @@ pub enum Op {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("operation {index} refers to something that is missing from the cluster metadata at {at}")]
 pub struct OpMisfit {
-    /// Index of the operation.
+    /// The index of the failed operation in the list of operations that was applied.
     pub index: usize,
-    /// The image's position.
+    /// The position (controller epoch and version) of the image to which the operation was applied.
     pub at: At,
 }
 
 impl Image {
-    /// Creates the first image of a new cluster, which contains only its founders and their
-    /// volumes.
+    /// Creates the first image of a new cluster. The image contains only the initial voters and
+    /// their volumes.
     pub fn genesis(
         cluster_id: ClusterId,
         epoch: ControllerEpoch,
@@ -250,8 +253,8 @@ impl Image {
         Ok(next)
     }
 
-    /// Returns the image at position `at`, without the tombstones of deletions up to version
-    /// `up_to`.
+    /// Returns a copy of this image with the position `at`. The copy omits the tombstones of topics
+    /// that were deleted in image version `up_to` or earlier.
     pub(crate) fn without_tombstones(&self, up_to: u64, at: At) -> Self {
         let mut next = Self { at, ..self.clone() };
         next.tombstones.retain(|_, version| *version > up_to);
@@ -260,8 +263,9 @@ impl Image {
     }
 
     /// Returns the image for recovering a cluster with `voter` as its only voter, in a new epoch.
-    /// The image version and each partition's epochs are advanced by `leap`, so that values that
-    /// lost brokers may have used are not used again.
+    /// The lost brokers may have used higher image versions and partition epochs than this image
+    /// has. To avoid reusing those numbers, the image version and each partition's epochs are
+    /// advanced by `leap`.
     pub(crate) fn with_only_voter(&self, voter: Voter, epoch: ControllerEpoch, leap: u32) -> Self {
         let at = At {
             epoch,
@@ -417,7 +421,8 @@ impl Image {
             .is_some_and(|entry| entry.state == BrokerState::Active)
     }
 
-    /// Returns whether a broker is alive and up to date, even if it is draining.
+    /// Returns whether a broker is alive and its copy of the cluster metadata is up to date. A
+    /// broker that is being drained also counts as alive.
     pub fn is_alive(&self, id: BrokerId) -> bool {
         self.brokers
             .get(&id)
@@ -444,7 +449,8 @@ impl Image {
         self.voters.get(&id) == Some(&storage_id) && !self.is_rolled_back(id, storage_id)
     }
 
-    /// Returns whether a broker is registered but is not a voter with its current volume.
+    /// Returns whether a broker is registered but has no vote. That is the case if the broker is
+    /// not a voter, or if its volume was replaced or restored from an older copy.
     pub fn lacks_vote(&self, id: BrokerId) -> bool {
         self.brokers
             .get(&id)

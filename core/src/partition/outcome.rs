@@ -15,7 +15,8 @@ pub struct Appended {
     /// The in-sync replicas at the time of the acknowledgement.
     pub isr: Vec<BrokerId>,
     /// Whether the records were already sent before, by an idempotent producer or with the same
-    /// idempotency key. If so, the other fields describe the original append.
+    /// idempotency key. If so, `base_offset` and `timestamp_ms` describe the original append. So
+    /// does `leader_epoch`, if the original epoch is still known.
     #[serde(default)]
     pub duplicate: bool,
 }
@@ -25,39 +26,44 @@ pub struct Appended {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "error", rename_all = "snake_case")]
 pub enum AppendError {
-    /// Another broker leads the partition, or none does. Definite.
+    /// Another broker leads the partition, or none does. The error is definite: this request wrote
+    /// nothing.
     #[error("this broker does not lead the partition")]
     NotLeader {
         /// The probable leader, if known.
         leader: Option<BrokerId>,
     },
-    /// There are fewer live in-sync replicas than `min_isr`. Definite.
+    /// There are fewer live in-sync replicas than `min_isr`. The error is definite: this request
+    /// wrote nothing.
     #[error(
         "too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}"
     )]
     NotEnoughReplicas {
-        /// Live in-sync replicas.
+        /// The number of in-sync replicas that are alive.
         alive: u32,
-        /// The topic's minimum.
+        /// The topic's `min_isr`, which is the number of in-sync replicas that a write requires.
         min_isr: u32,
     },
-    /// The log does not end where the publisher expects. Definite.
+    /// The log does not end at the offset that the publisher expects. The error is definite: this
+    /// request wrote nothing.
     #[error("the log ends at {log_end}, not at the offset that the request expected")]
     UnexpectedEnd {
         /// The actual log end.
         log_end: Offset,
     },
-    /// An idempotent producer's sequence does not follow its previous records. Definite.
+    /// The batch's sequence number does not follow the idempotent producer's previous records. The
+    /// error is definite: this request wrote nothing.
     #[error("the records are out of order: the producer's next sequence is {expected}")]
     OutOfOrder {
         /// The sequence number that the producer must send next. It is 4294967296 (2³²) if this
         /// producer epoch has used all sequence numbers.
         expected: u64,
     },
-    /// A producer with the same id and a higher epoch has taken over. Definite.
+    /// A producer with the same id and a higher epoch has taken over. The error is definite: this
+    /// request wrote nothing.
     #[error("the producer was replaced by one with epoch {epoch}")]
     ProducerFenced {
-        /// The higher epoch.
+        /// The epoch of the producer that has taken over.
         epoch: u16,
     },
     /// The request's sequence numbers are older than records that the log already holds from the
@@ -71,35 +77,41 @@ pub enum AppendError {
          before you send the second batch"
     )]
     Duplicate,
-    /// The idempotency key was used for another request. Definite.
+    /// The idempotency key was already used for a different request. The error is definite: this
+    /// request wrote nothing.
     #[error("the idempotency key was used for a different request")]
     KeyReused,
     /// The first request with this idempotency key was split across a different set of partitions.
-    /// Definite.
+    /// The error is definite: this request wrote nothing.
     #[error(
         "the topic's partitions changed while a request with this idempotency key was in flight"
     )]
     Repartitioned,
     /// The producer's transaction has ended or does not include the partition, or the records do
-    /// not belong to its open transaction. Definite.
+    /// not belong to the producer's open transaction. The error is definite: this request wrote
+    /// nothing.
     #[error("the records do not belong to the producer's open transaction")]
     NotInTransaction,
-    /// The storage is full. Definite.
+    /// The storage is full. The error is definite: this request wrote nothing.
     #[error("the storage is full")]
     StorageFull,
-    /// Leadership was lost after the append. Ambiguous.
+    /// This broker lost the leadership after it had appended the records. The error is ambiguous:
+    /// the records may or may not be stored.
     #[error("leadership was lost before the records were committed; they may or may not be stored")]
     Unknown,
-    /// The publisher's timeout expired before the records were committed. Ambiguous. This error
-    /// comes from the broker's request handling, never from the state machine.
+    /// The publisher's timeout expired before the records were committed. The error is ambiguous:
+    /// the records may still be committed. This error comes from the broker's request handling,
+    /// never from the state machine.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
-    /// Too many records are waiting to be written, so the publisher should retry later. Definite.
-    /// This error comes from the broker's request handling, never from the state machine.
+    /// Too many records are waiting to be written, so the publisher should retry later. The error
+    /// is definite: this request wrote nothing. This error comes from the broker's request
+    /// handling, never from the state machine.
     #[error("too many records are waiting to be written")]
     Overloaded,
-    /// The broker that schedules the delayed records has reached its limit of pending records.
-    /// Definite. This error comes from the broker's request handling, never from the state machine.
+    /// The broker that schedules the delayed records has reached its limit of pending records. The
+    /// error is definite: this request wrote nothing. This error comes from the broker's request
+    /// handling, never from the state machine.
     #[error("too many delayed records are waiting")]
     TooManyDelayed,
 }

@@ -28,7 +28,7 @@ pub(super) const CLUSTER_CREDIT_MS: u64 = 4 * EXCHANGE_MS;
 /// of a byte, so that each millisecond adds a whole number to a balance at any rate.
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
-    /// Bytes per second; 0 if there is no limit.
+    /// The tenant's rate limit in bytes per second, or 0 if there is no limit.
     rate: i128,
     /// How many other brokers are throttling the tenant.
     others: u32,

@@ -25,10 +25,12 @@ const TENANT_ENTRIES_MAX: usize = 64;
 /// the administrator can still create grants.
 const ALL_TENANTS_GRANTS_MAX: usize = GRANTS_MAX * 3 / 4;
 
-/// The grant to apply for an object, or the reason and message why none is applied.
+/// The grant to apply for a `Grant` object. If no grant is applied, the error holds the reason and
+/// the message for the object's status condition.
 pub(super) type Planned = Result<GrantSpec, (&'static str, String)>;
 
-/// Returns the name of an object's grant on the brokers.
+/// Returns the name under which the brokers store the grant of the `Grant` object `name` in
+/// `namespace`. `home` is the operator's namespace.
 pub(super) fn name(home: &str, namespace: &str, name: &str) -> String {
     let kind = if namespace == home { "" } else { OF_TENANTS };
     format!("{kind}{namespace}/{name}")

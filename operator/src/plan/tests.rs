@@ -375,8 +375,9 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
         ..claim()
     };
     let advice = |claim: &Claim| format!("{:?}", planned(&spec(), claim, &owned_by(&older)));
-    // With the claim `ours`, one operator manages both objects. The message must therefore state
-    // that the topic is kept for the younger object when the older object is deleted.
+    // In `ours`, this operator also manages the older `Topic` object that owns the topic. Deleting
+    // the older object then keeps the topic for the younger object, and the conflict message must
+    // state that.
     assert!(
         advice(&ours).contains("the topic stays"),
         "{}",

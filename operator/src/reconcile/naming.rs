@@ -41,7 +41,8 @@ fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> Candidates {
     Candidates { earlier, new }
 }
 
-/// Returns why a tenant cannot have a new topic of this name.
+/// Returns the reason why the tenant of `namespace` cannot create a topic called `name`, or `None`
+/// if it can.
 fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
     if tenancy.prefix(namespace).is_empty() {
         return None;
@@ -72,7 +73,8 @@ impl Pass<'_> {
         let tenancy = self.job.tenancy.clone();
         let namespace = self.me.namespace.clone();
 
-        // Once the object has had a topic, its name is final.
+        // The topic's name is chosen only while the object has never had a topic on the brokers.
+        // After that, the name is final.
         if !self.topic.had_topic() {
             if self.awaits_tenant().await? {
                 let message = tenancy::tenant_not_ready(&namespace);
@@ -152,8 +154,9 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Writes the topic's new name to the object's status, and ends the pass. The next pass then
-    /// starts with the list of other objects that declare the same name.
+    /// Writes the topic's new name to the object's status, and ends the reconciliation pass. Other
+    /// objects that declare the same topic name are looked up before a pass starts, so only the
+    /// next pass can detect a conflict over the new name.
     async fn rename(&mut self, name: String) -> Result<Found, kube::Error> {
         let outcome = Outcome::Pending(format!("the topic is named {name} on the brokers"));
         let mut status = self.status_without_brokers(&outcome);

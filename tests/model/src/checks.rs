@@ -1,4 +1,5 @@
-//! The list of checks, each with a rule set, bounds and an expected result.
+//! The list of model checker runs, called checks. Each check has a variant of the protocol's rules,
+//! the bounds of the search, and an expected result.
 
 use crate::bully::Bully;
 use crate::election::{Election, Rule};
@@ -35,7 +36,8 @@ enum Way {
 /// One run of the model checker: a variant of the protocol's rules, and the bounds of the search.
 #[derive(Debug)]
 pub struct Check {
-    /// Names the model and the rule that the check weakens.
+    /// The check's name. It identifies the model and the protocol rule, if any, that the check
+    /// weakens.
     pub name: &'static str,
     pub expect: Expect,
     /// Whether the check is cheap enough to run in an unoptimized build.
@@ -127,7 +129,8 @@ impl Check {
         good
     }
 
-    /// Returns the steps that refute the rule set, one per line.
+    /// Runs the check, and returns the steps that lead to a violated property, one per line,
+    /// followed by that property. If no property is violated, returns a message that states this.
     pub fn trace(&self) -> String {
         match self.explore(1).broken {
             Some((law, steps)) => format!("{}\nnot \"{law}\"", steps.join("\n")),
@@ -146,7 +149,8 @@ fn elects_walking(name: &'static str, expect: Expect, model: Election, steps: u6
 
 /// Returns an election model in which a voter's volume is replaced. Volumes 0 to 2 are the initial
 /// voters. Volume 3 is empty and has the same broker id as volume 2. The voter set changes twice:
-/// first volume 2 is removed, and then volume 3 is added.
+/// first volume 2 is removed, and then volume 3 is added. With `Rule::VoterReplacedInOneStep`, both
+/// happen in a single change.
 fn replacement(rule: Rule, epochs: u8, versions: usize) -> Election {
     let one_step = rule == Rule::VoterReplacedInOneStep;
     let changes = if one_step {
@@ -318,8 +322,8 @@ fn replicates(name: &'static str, expect: Expect, model: Replication) -> Check {
     Check::new(name, expect, Search::Replication(model, Way::EveryState))
 }
 
-/// Returns a replication model with these bounds, in order: records, epochs, ISR changes, crashes
-/// and losses.
+/// Returns a replication model with these bounds, in order: the maximum numbers of records, epochs,
+/// ISR changes, broker crashes, and losses of a replica's whole log.
 fn bounds(rule: replication::Rule, bounds: (usize, u8, u8, u8, u8)) -> Replication {
     let (records, epochs, wishes, crashes, losses) = bounds;
     Replication {

@@ -74,10 +74,11 @@ done 2>/dev/null
 rm -rf "$2""#;
 
 impl Watchdog {
-    /// Starts a watchdog for a cluster whose files are in `dir`. The cleanup also removes `dir`.
+    /// Starts a watchdog for a cluster whose files are in `dir`. When the watchdog cleans up, it
+    /// kills the cluster's processes and removes `dir`.
     ///
     /// # Errors
-    /// Fails if the shell cannot be started.
+    /// Fails if the watchdog's shell process cannot be started.
     pub fn start(dir: &Path) -> anyhow::Result<Arc<Self>> {
         let list = dir.join("pids");
         std::fs::write(&list, "").context("write the list of processes")?;
@@ -124,7 +125,7 @@ impl Drop for Watchdog {
     }
 }
 
-/// One running child.
+/// A running child process.
 #[derive(Debug)]
 pub struct Process {
     name: String,

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How long a pod may take to start and terminate.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// The image under test.
+/// Returns the name and tag of the container image under test.
 pub fn image() -> String {
     format!("pubsub:{}", version())
 }
@@ -21,7 +21,7 @@ fn restricted() -> Value {
     json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}})
 }
 
-/// Returns a pod that runs one of the image's programs once.
+/// Returns a pod that runs `command`, a program in Pubsub's container image, once.
 pub fn pod(name: &str, command: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Value {
     let environment: Vec<Value> = environment
         .iter()

@@ -55,7 +55,8 @@ impl Installed {
         release
     }
 
-    /// Installs or upgrades the release with the default values and these settings.
+    /// Installs or upgrades the release. `settings` overrides the chart's default values, and has
+    /// the syntax of Helm's `--set` option.
     pub(crate) async fn upgrade(&self, settings: &str) -> anyhow::Result<String> {
         let chart = checkout("charts/pubsub");
         let common = "crds.install=false,auth.existingSecret=secret";

@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// A free-space threshold that no disk can meet.
+/// The environment that makes a broker consider its disk full. It sets a free-space threshold that
+/// no disk can meet.
 const FULL: &[(&str, &str)] = &[("PUBSUB_MIN_FREE_BYTES", "1152921504606846976")];
 
 /// Runs the CLI, and returns whether it succeeded and everything that it printed.

@@ -1,9 +1,9 @@
-//! Human-readable SQL views. They work in the plain `sqlite3` program (3.38 or newer), on a copy or
-//! while the broker is running.
+//! Human-readable SQL views of the stored data. They work in the plain `sqlite3` program (3.38 or
+//! newer), on a copy of the files or while the broker is running.
 //!
-//! `v_records` parses the stored frames in SQL. It does not expand encrypted batches, compressed
-//! batches or extents in other files. Each of those appears as one row with the corresponding
-//! `kind`.
+//! The view `v_records` parses the stored batches in SQL, and shows one row per record. It does not
+//! expand encrypted batches, compressed batches, or extents (ranges of offsets that are stored in a
+//! segment file). Each of those appears as one row with the corresponding `kind`.
 
 /// Returns an SQL expression for the text form of a UUID that is stored as 16 bytes in `column`.
 fn uuid(column: &str) -> String {

@@ -95,7 +95,8 @@ impl Rig {
         trace
     }
 
-    /// Checks the recovery from a power failure after `count` events.
+    /// Checks that the store recovers from a power failure after the first `count` events of
+    /// `trace`. `survivors` selects which unsynced changes survive the failure.
     async fn recovers(
         &self,
         trace: &Trace,

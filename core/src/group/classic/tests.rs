@@ -29,8 +29,8 @@ fn join_request(name: &str, owned: &[u32]) -> Request {
     }
 }
 
-/// The members of one broker, and a coordinator whose appends are committed immediately. The topic
-/// has two partitions.
+/// A test setup with one broker's `Members` state machine, and a group coordinator whose log
+/// appends are committed immediately. The test topic has two partitions.
 #[derive(Default)]
 struct World {
     members: Members,

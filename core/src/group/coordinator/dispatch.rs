@@ -24,8 +24,9 @@ use crate::record::transaction::Marker;
 use std::collections::BTreeSet;
 
 impl Groups {
-    /// Applies a request. The response is held back until the coordinator's next log append or
-    /// leadership confirmation has succeeded.
+    /// Applies a request. The response is held back until the coordinator's next append to its log
+    /// is committed. If there is nothing to append, the response is held back until this broker has
+    /// confirmed that it is still the coordinator.
     pub(super) fn dispatch(
         &mut self,
         now: Mono,
@@ -478,8 +479,9 @@ impl Groups {
         if self.members.is_coordinator_assigned(group) {
             return Err(GroupError::Polls);
         }
-        // Members that assign partitions themselves do not report their topics to the coordinator.
-        // Reject such a member if the group has an active work queue on any topic.
+        // A member that assigns partitions itself does not report its topics to the coordinator.
+        // The coordinator therefore cannot check whether the group uses one of those topics as a
+        // work queue. Reject the member if the group has an active work queue on any topic.
         if self.work.is_in_use(group, None) {
             return Err(GroupError::Works);
         }

@@ -5,7 +5,8 @@ use pubsub_core::group::work::Settings;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// Returns the brokers' topics for `Topic` objects in namespace `n`, each with two partitions.
+/// Returns a view of the brokers in which `Topic` objects of namespace `n` own topics of two
+/// partitions. Each pair in `names` is an object's name and the name of its topic on the brokers.
 fn owned(names: &[(&str, &str)]) -> Known {
     let found = |(object, name): &(&str, &str)| {
         let key = Key {

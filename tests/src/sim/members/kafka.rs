@@ -1,5 +1,6 @@
-//! Consumers that use Kafka's classic protocol, and the simulated shell around
-//! [`classic::Members`]. They share the group and its checks with the other consumers.
+//! Simulates consumers that use Kafka's classic protocol, and the broker code that drives the
+//! [`classic::Members`] state machine. These consumers join the same group as the other simulated
+//! consumers, and the same invariants are checked for them.
 
 use super::{LEASE_MS, Member, TIMEOUT_MS, consumer, group};
 use crate::sim::checks::{Checked, ensure};
@@ -46,9 +47,9 @@ struct Sent {
     delay_ms: u64,
     /// The committed offsets that had been reported to any consumer before this request was sent.
     told: BTreeMap<TopicPartition, i64>,
-    /// The committed offsets that the coordinator returned while this request was handled. The
-    /// simulated consumer uses these offsets instead of sending an `OffsetFetch` request, as a real
-    /// client would.
+    /// The committed offsets that the coordinator returned while this request was handled. A real
+    /// client would get these offsets with an `OffsetFetch` request. The simulated consumer sends
+    /// no such request, and uses these offsets instead.
     committed: BTreeMap<TopicPartition, i64>,
 }
 

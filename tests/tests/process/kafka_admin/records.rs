@@ -1,4 +1,4 @@
-//! DeleteRecords.
+//! Tests of Kafka's `DeleteRecords` request.
 
 use super::*;
 use pubsub_core::record::Batch;
@@ -12,7 +12,8 @@ const OFFSET_OUT_OF_RANGE: i16 = 1;
 const POLICY_VIOLATION: i16 = 44;
 const HIGH_WATERMARK: i64 = -1;
 
-/// Returns the error code and the low watermark of each partition.
+/// Sends a `DeleteRecords` request for these pairs of partition and offset. Returns the error code
+/// and the low watermark (the log start offset) of each partition.
 async fn delete(
     connection: &mut Connection,
     topic: &str,
