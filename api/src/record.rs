@@ -76,7 +76,7 @@ pub struct Record<'a> {
     pub timestamp_ms: i64,
     /// The key, if it has one.
     pub key: Option<&'a [u8]>,
-    /// Empty, or the text of one JSON object.
+    /// The record's headers as the text of one JSON object. Empty if the record has no headers.
     pub headers: &'a [u8],
     /// How to interpret `value`.
     pub kind: ValueKind,
@@ -275,7 +275,8 @@ impl Batch {
         u16::from_le_bytes([self.bytes[40], self.bytes[41]])
     }
 
-    /// Returns the flags that describe how the frames are encoded, without the sparse flag.
+    /// Returns the header's flags that describe how the records are encoded. The sparse flag, which
+    /// only indicates that records have been removed from the batch, is cleared.
     fn form(&self) -> u16 {
         self.flags() & !sparse::SPARSE
     }
@@ -382,8 +383,8 @@ impl Batch {
         let headers_end = key_end + u32_at(&self.bytes, at + 17) as usize;
         Record {
             offset: self.base_offset() + u64::from(u32_at(&self.bytes, at + 4)),
-            // Until the leader assigns the batch's offsets and timestamp, the base timestamp is an
-            // arbitrary value from the client.
+            // Use a saturating addition, because the base timestamp is an arbitrary value from the
+            // client until the leader assigns the batch's offsets and timestamp.
             timestamp_ms: base_timestamp.saturating_add(i64::from(u32_at(&self.bytes, at + 8))),
             key: (kind & KIND_HAS_KEY != 0).then(|| &self.bytes[at + FRAME_BYTES..key_end]),
             headers: &self.bytes[key_end..headers_end],
@@ -508,10 +509,12 @@ impl BatchBuilder {
         self.count == 0
     }
 
-    /// Builds the batch. See [`Batch::placed`] for the arguments.
+    /// Builds the batch with the given base offset, leader epoch and timestamp. [`Batch::placed`]
+    /// can replace these values later.
     ///
     /// # Errors
-    /// [`BatchError::Limits`] if the batch is empty, or larger than `limits` allow.
+    /// [`BatchError::Limits`] if the batch is empty, or has more records or bytes than the `limits`
+    /// module allows.
     pub fn build(
         self,
         base_offset: Offset,

@@ -433,7 +433,7 @@ fn is_full(targets: &[Target], load: &Load) -> bool {
     targets.iter().map(|target| target.records).sum::<u64>() * load.bytes as u64 > PAYLOAD_BYTES_MAX
 }
 
-/// Returns the order in which to measure the targets in a round, as indexes into `systems`. In even
+/// Returns the order in which to measure the systems in a round, as indexes into `systems`. In even
 /// rounds, the Pubsub build under test and the baseline build swap places.
 fn order(systems: &[&str], round: u32) -> Vec<usize> {
     let mut order: Vec<usize> = (0..systems.len()).collect();

@@ -1,4 +1,4 @@
-//! The values of records.
+//! Generates the record values that the benchmarks publish.
 
 use anyhow::{Context, ensure};
 
@@ -47,8 +47,8 @@ pub(crate) struct Numbered {
 }
 
 const DIGITS: usize = 16;
-/// The number of different fillers. A filler is the text that follows the number in a generated
-/// value. This count is a prime number.
+/// The number of different fillers, which is a prime number. A generated value consists of a number
+/// followed by text, and that text is called the filler.
 const FILLERS: u16 = 65_521;
 
 impl Numbered {

@@ -49,7 +49,8 @@ pub(crate) enum LoginError {
 /// login.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Attempt {
-    /// The name of the issuer.
+    /// The configured name of the identity provider (the OIDC issuer) with which the user is
+    /// logging in.
     pub(crate) provider: String,
     /// The URL to which the identity provider redirects the browser after the login. The browser
     /// supplies this URL, because the broker does not know the console's public URL. The provider
@@ -74,7 +75,7 @@ impl Attempt {
         })
     }
 
-    /// Returns the value of the cookie.
+    /// Encodes this login attempt as the value of the login cookie.
     pub(crate) fn encode(&self) -> String {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("strings can be serialized"))
     }

@@ -59,7 +59,7 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub(crate) struct Service(Arc<ServiceState>);
 
-/// See [`Service`].
+/// The state that all clones of a [`Service`] share.
 pub(crate) struct ServiceState {
     broker: Broker,
     pub(crate) id: BrokerId,
@@ -124,12 +124,14 @@ impl Service {
         self.broker.inner.endpoints.kafka()
     }
 
-    /// See [`Broker::ready`].
+    /// Checks whether this broker can serve clients (see [`Broker::ready`]). The error describes
+    /// what the broker is waiting for.
     pub(crate) fn ready(&self) -> Result<(), String> {
         self.broker.ready()
     }
 
-    /// See [`Broker::reaches`].
+    /// Returns whether the cluster's feature level allows `feature`. If not, asks the controller to
+    /// raise the level once all brokers support it (see [`Broker::reaches`]).
     pub(crate) fn reaches(&self, feature: Feature) -> bool {
         self.broker.reaches(feature)
     }
@@ -149,12 +151,13 @@ impl Service {
         while !self.access.is_ready() && status.changed().await.is_ok() {}
     }
 
-    /// Returns the authenticator.
+    /// Returns the component that authenticates requests.
     pub(crate) fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Returns the next number of a round-robin choice.
+    /// Returns the next value of a counter that callers use to choose a partition or a replica
+    /// round-robin.
     pub(crate) fn turn(&self) -> u32 {
         self.turns.fetch_add(1, Ordering::Relaxed)
     }

@@ -19,7 +19,7 @@ use shift::{Shift, Target};
 use std::ffi::OsString;
 use std::time::Duration;
 
-/// How long one request is retried across the brokers.
+/// How long a failed request is retried, in total over all brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum number of commands that run concurrently.
 const WORKERS_MAX: i64 = 1_000;

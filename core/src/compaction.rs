@@ -40,8 +40,9 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Returns how often to check whether a log is due for compaction. With a compaction lag, a log
-    /// can become due without any new append. Returns `None` if neither lag is set.
+    /// Returns how often to check whether a log is due for compaction, in milliseconds. If a
+    /// minimum or maximum compaction lag is set, a log can become due as its records age, without
+    /// any new append. Returns `None` if neither lag is set.
     pub fn check_every_ms(self) -> Option<i64> {
         let shortest = self.lag_min_ms.into_iter().chain(self.lag_max_ms).min()?;
         Some((shortest.min(self.tombstone_ms) / 10).min(60_000))
@@ -62,10 +63,11 @@ fn digest(key: &[u8]) -> u128 {
 }
 
 impl Newest {
-    /// Indexes the keys of the next batch, unless the batch is a marker or `aborted`.
+    /// Indexes the record keys of the next batch. Skips the batch if it is a transaction's commit
+    /// or abort marker, or if its transaction was `aborted`.
     ///
     /// # Errors
-    /// See [`Batch::plain`].
+    /// Fails if the batch's records cannot be decompressed or are malformed (see [`Batch::plain`]).
     pub fn learn(&mut self, batch: &Batch, aborted: bool) -> Result<(), BatchError> {
         if aborted || batch.is_marker() {
             return Ok(());
@@ -116,7 +118,7 @@ pub struct Compaction {
     gap: Option<Batch>,
     /// The number of records that were kept so far.
     pub records: u64,
-    /// The number of kept records that are tombstones or markers.
+    /// The number of kept records that are tombstones, or commit or abort markers of transactions.
     pub deletions: u64,
 }
 
@@ -143,7 +145,7 @@ impl Compaction {
     /// true if its records belong to an aborted transaction.
     ///
     /// # Errors
-    /// See [`Batch::plain`].
+    /// Fails if the batch's records cannot be decompressed or are malformed (see [`Batch::plain`]).
     pub fn next(
         &mut self,
         batch: &Batch,

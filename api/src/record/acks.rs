@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Acks {
-    /// Once every in-sync replica has synced the record.
+    /// The publish is acknowledged once every in-sync replica has synced the record to disk.
     All,
-    /// Once the leader has synced the record to disk.
+    /// The publish is acknowledged once the leader has synced the record to disk.
     Leader,
-    /// Immediately, without waiting for a sync.
+    /// The publish is acknowledged immediately, without waiting for a sync to disk.
     None,
 }

@@ -21,7 +21,7 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    /// Returns the prefix of a tenant that does not set one.
+    /// Returns the name prefix that the tenant `name` gets if it does not configure a prefix.
     pub fn default_prefix(name: &str) -> String {
         format!("{name}.")
     }

@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(3);
 /// The maximum interval between two fetches of an issuer's keys. It limits how long a key stays
 /// valid after the issuer has removed it.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The maximum interval before a failed fetch is retried.
+/// The maximum interval before a failed fetch of an issuer's keys is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How long a client's request waits for a fetch of the issuer's keys.
 const FETCH_WAIT: Duration = Duration::from_secs(8);
@@ -87,7 +87,7 @@ impl Issuers {
         self.0.iter().filter_map(Issuer::login_provider).collect()
     }
 
-    /// Keeps all keys current. Never returns.
+    /// Fetches the signing keys of all issuers, periodically and on request. Never returns.
     pub(super) async fn refresh(&self) {
         futures::future::join_all(self.0.iter().map(Issuer::refresh)).await;
         std::future::pending().await
@@ -106,13 +106,13 @@ struct Known {
     succeeded: u64,
 }
 
-/// One issuer.
+/// One configured OIDC issuer, and the signing keys that this broker has fetched from it.
 pub(super) struct Issuer {
     config: IssuerConfig,
     http: reqwest::Client,
     file: PathBuf,
     known: watch::Sender<Known>,
-    /// Notified to request a fetch.
+    /// Notified to request a new fetch of the issuer's signing keys.
     wanted: Notify,
     /// The key ids that appeared in tokens but are not among the issuer's known keys. Each id maps
     /// to the number of the latest key fetch that had started when the id was first seen.
@@ -195,11 +195,15 @@ impl Issuer {
         })
     }
 
-    /// Like [`Issuer::pending_after`], but for the key fingerprint that a session ticket contains.
+    /// Handles a ticket (a token that a broker issued) that names a signing key which this broker
+    /// did not find among the issuer's keys. Requests a new fetch of the keys. Like
+    /// [`Issuer::pending_after`], returns a retryable denial if the key may be new, and `None` if
+    /// the issuer is known not to have the key.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
-        // A fetch may have delivered the key since the caller found it missing. In that case, pass
-        // 0 to `pending_after`, which then returns a retryable denial instead of a final one.
+        // The last successful fetch may have delivered the key since the caller found it missing.
+        // In that case, pass 0 (no fetch yet) as the number of the fetch that lacks the key.
+        // `pending_after` then returns a retryable denial, so that the client tries again.
         let succeeded = if known.keys.has(fingerprint) {
             0
         } else {
@@ -227,7 +231,8 @@ impl Issuer {
         (succeeded <= first_seen).then(|| Denied::KeyPending(self.config.name.clone()))
     }
 
-    /// Waits until a fetch that starts after this call has finished, or for [`FETCH_WAIT`].
+    /// Requests a fetch of the issuer's keys. Waits until a fetch that starts after this call has
+    /// finished, but no longer than [`FETCH_WAIT`].
     pub(super) async fn fetched(&self) {
         let mut known = self.known.subscribe();
         let started = known.borrow().started;

@@ -332,7 +332,8 @@ impl Publish<'_> {
     }
 
     /// Publishes records as one batch per partition, and stores their partitions and offsets in
-    /// `results`, starting at index `first`. Returns whether all of them were duplicates.
+    /// `results`, starting at index `first`. Returns whether all of the records were duplicates,
+    /// that is, already stored by an earlier attempt.
     async fn shares(
         &self,
         records: &[NewRecord<'_>],
@@ -385,8 +386,9 @@ impl Publish<'_> {
     }
 
     /// Rejects a request that has an expected offset or a producer sequence number, but neither a
-    /// partition nor a key. Such a request must go to one specific partition. The partition would
-    /// be chosen round-robin, so a retry could go to a different partition.
+    /// partition nor a record key. An expected offset or a sequence number applies to one specific
+    /// partition. Without a partition or a key, the broker would choose the partition round-robin,
+    /// so a retry could go to a different partition.
     fn check_place(&self, idempotent: bool, keyed: bool) -> ServiceResult<()> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());

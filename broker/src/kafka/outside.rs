@@ -24,9 +24,10 @@ pub(crate) fn node(address: &str) -> anyhow::Result<Node> {
         .with_context(|| format!("PUBSUB_KAFKA_OUTSIDE_ADVERTISED is {address:?}: use host:port"))
 }
 
-/// Describes the cluster as if `node` were its only broker. Every broker must report the same
-/// metadata on the outside port. Leader epochs are therefore omitted, because brokers learn of a
-/// new leader at different times.
+/// Rewrites a `Metadata` response so that `node` appears to be the cluster's only broker. The
+/// response is for the outside port, whose clients reach all brokers through one address, so every
+/// broker must report the same metadata. Leader epochs are therefore omitted, because brokers learn
+/// of a new leader at different times.
 pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     described.nodes = vec![node.clone()];
     described.controller = ID;
@@ -88,8 +89,9 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // If this batch was rejected because of its sequence number or its transaction, do
-                // not block later batches until it is resent. The client might never resend it.
+                // After most failures, later batches of the same producer are rejected until the
+                // failed batch is resent. Make an exception if this batch was rejected because of
+                // its sequence number or its transaction, because the client might never resend it.
                 let decided = matches!(
                     appended,
                     Ok(_)

@@ -15,7 +15,8 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-/// Tables, each with the columns that its hashes cover.
+/// A list of SQL tables. Each entry is a table's name and a comma-separated list of the columns
+/// that are included in the hash of each row.
 pub(super) type Tables = [(&'static str, &'static str)];
 
 /// Hashes the values of a row. The hash function is part of the file format.
@@ -128,8 +129,9 @@ pub(super) fn verify_pages(sql: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Makes a connection keep `temp.tracked.digest` up to date, starting from the tables' current
-/// `digest`.
+/// Installs triggers on a connection that keep a running digest of `tables` in the column `digest`
+/// of the temporary table `tracked`. The argument `digest` is the initial value, and must be the
+/// current digest of `tables`.
 pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite::Result<()> {
     // Enable `recursive_triggers`. Without it, the `DELETE` trigger does not fire for a row that
     // `INSERT OR REPLACE` replaces.

@@ -23,7 +23,8 @@ const PROGRESS_AT_ONCE: usize = 32;
 /// The maximum size of the delayed records in one request, unless the request has only one batch.
 const DELAYED_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the failure to report when the brokers reject offsets.
+/// Converts an error from importing consumer offsets into the failure to report. If the error is a
+/// missing permission, adds a hint that the rest of the topic is still restored.
 fn skipped(error: CallError) -> Failure {
     match error.problem_code() {
         Some(ProblemCode::Forbidden) => Failure::from(error)

@@ -4,8 +4,8 @@
 //! A chunk is reused in one of two ways:
 //!
 //! - If the partition still has the chunk's last batch, that chunk and all earlier chunks are
-//!   reused without reading their records. This is safe because a batch's offset and leader epoch
-//!   uniquely identify the log up to that batch.
+//!   reused without reading their records. This is safe because a batch's offset, leader epoch and
+//!   append time together identify the log up to that batch.
 //! - Otherwise the records are read again and split at the same offsets as before. A chunk is then
 //!   reused if its checksum is unchanged.
 
@@ -25,7 +25,8 @@ pub const MERGE_CHUNKS: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Chunk {
-    /// The object's name below `data/`. A name is never used twice.
+    /// The name of the chunk's object, relative to the backup's `data/` folder in the bucket. A
+    /// name is never used twice.
     pub object: String,
     /// Length of the content, before encryption.
     pub bytes: u64,
@@ -68,7 +69,7 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// Describes one batch with this many records.
+    /// Returns the extent of a single batch, which contains `records` records.
     pub fn of(batch: &Batch, records: u64) -> Self {
         Self {
             start: batch.base_offset(),
@@ -113,8 +114,10 @@ impl Uploaded {
     /// contain all records from the offset `start` on. It continues with those chunks of `others`
     /// that have later offsets.
     ///
-    /// If the topic is `compacted`, no chunk counts as complete. A chunk might contain a key that
-    /// has been deleted since the upload, and compaction might already have removed the tombstone.
+    /// Normally `chunks` count as complete, which means that they can be reused without a checksum
+    /// comparison. If the topic is `compacted`, no chunk counts as complete. A chunk might contain
+    /// a key that has been deleted since the upload, and compaction might already have removed the
+    /// tombstone.
     pub fn new(start: Offset, chunks: &[Chunk], others: &[Chunk], compacted: bool) -> Self {
         let end = chunks.last().map_or(0, |last| last.extent.end);
         let later = others.iter().filter(|other| other.extent.start >= end);
@@ -196,7 +199,8 @@ pub struct Cutter {
 }
 
 impl Cutter {
-    /// Creates an empty cutter with the boundaries of the `known` chunks.
+    /// Creates an empty cutter. It will start a new chunk at every offset where one of the
+    /// previously uploaded chunks, `known`, starts or ends.
     pub fn new(known: &[Chunk]) -> Self {
         let boundaries = known
             .iter()

@@ -113,7 +113,8 @@ pub(super) fn cancel(image: &Image, broker: BrokerId) -> Result<Change, Refusal>
     })
 }
 
-/// Returns the nil topic id, because the outcome of a broker change has no topic.
+/// Returns the nil topic id as a placeholder. The outcome of every metadata change includes a topic
+/// id, but a change to a broker concerns no topic.
 fn nothing() -> TopicId {
     TopicId(uuid::Uuid::nil())
 }
@@ -134,8 +135,8 @@ fn set(id: BrokerId, entry: &BrokerEntry, draining: bool) -> Op {
     }
 }
 
-/// Returns the next operations for draining brokers. Returns none if enough moves are in progress
-/// or nothing is left to do.
+/// Returns the next operations that move leaderships or replicas off the draining brokers. The list
+/// is empty if the maximum number of moves is already in progress, or if nothing is left to do.
 pub(crate) fn step(image: &Image, rules: Rules) -> Vec<Op> {
     let leaving = draining(image);
     if leaving.is_empty() {
@@ -164,7 +165,8 @@ fn hand_over(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<O
 }
 
 fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
-    // A move that is stalled because its source or target is down does not count toward the limit.
+    // At most `MOVES_MAX` partitions move concurrently. A move that is stalled because its source
+    // or target is down does not count toward that limit.
     let copies = |entry: &PartitionEntry| {
         entry.leader.is_some()
             && entry.adding.iter().all(|id| image.is_alive(*id))

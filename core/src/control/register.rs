@@ -49,9 +49,10 @@ impl Control {
         self.send_proposal(now, image, Vec::new(), Vec::new(), Vec::new());
     }
 
-    /// Starts this broker's term after it has won the election. It adopts `best`, the newest image
-    /// among its voters, and proposes the first image of its own epoch. The broker acts as
-    /// controller only once that proposal (the barrier) is committed.
+    /// Starts this broker's term after it has won the election. The broker adopts `best`, the
+    /// newest image among the voters that elected it, and proposes the first image of its own
+    /// epoch. That proposal is called the barrier. The broker acts as controller only once the
+    /// barrier is committed.
     pub(super) fn begin_leading(
         &mut self,
         now: Mono,
@@ -64,8 +65,9 @@ impl Control {
             .filter(|id| *id != self.me && !granted.contains_key(id));
         self.enter_office(now, best.clone(), granted.clone());
         if self.config.rules.without(Weakening::NoBarrier) {
-            // Only tests disable this rule, to show that it is needed. The adopted image is then
-            // proposed again under its old epoch and version, and will count as committed.
+            // Only tests reach this branch, to show that a new controller must first commit an
+            // image of its own epoch (the barrier). Without the barrier, the adopted image `best`
+            // is proposed again under its old epoch and version, and will count as committed.
             return self.send_proposal(now, best, Vec::new(), Vec::new(), Vec::new());
         }
         let at = At {
@@ -94,7 +96,8 @@ impl Control {
         self.election.role = Role::Leading(Box::new(leading));
     }
 
-    /// Proposes the draft's operations.
+    /// Proposes a new image to the voters. The new image is the current image with the operations
+    /// of `draft` applied.
     pub(super) fn propose(
         &mut self,
         now: Mono,
@@ -441,8 +444,9 @@ impl Control {
         }
     }
 
-    /// Returns the image that a message describes, if it can be built from the images that this
-    /// broker holds.
+    /// Returns the image that a message describes. The message contains either the full image, or a
+    /// delta from a base image. Returns `None` if this broker lacks the base image, or if the
+    /// resulting image fails validation.
     fn build(&self, place: ImageId, body: ImageBody) -> Option<Arc<Image>> {
         let image = match body {
             ImageBody::Full(image) => image,
@@ -609,8 +613,8 @@ impl Control {
         self.acknowledge(now);
     }
 
-    /// Applies the accepted image if the controller's committed position shows that it is
-    /// committed.
+    /// Applies the image that this broker has accepted, if that image is now known to be committed.
+    /// `committed` is the epoch and version of the controller's newest committed image.
     pub(super) fn learn_committed(&mut self, committed: At) {
         let shown = |image: &&Arc<Image>| {
             image.at.epoch == committed.epoch && image.at.version <= committed.version

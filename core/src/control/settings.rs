@@ -4,8 +4,9 @@ use super::image::TopicConfig;
 use crate::limits::min_isr_default;
 use crate::wire::admin::TopicPatch;
 
-/// Returns the topic's configuration after the settings are applied, except for those that
-/// [`super::Extras`] carries. `before` is `None` for a new topic.
+/// Returns the topic's configuration after `settings` are applied to its previous configuration,
+/// `before`. `before` is `None` for a new topic. The request's additional options in
+/// [`super::Extras`], such as the partitioner, are not applied here.
 pub(super) fn settled(
     settings: &TopicPatch,
     before: Option<&TopicConfig>,

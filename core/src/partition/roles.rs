@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Replicas {
-    /// Applies a committed image, if it registers this process.
+    /// Applies a committed image to the replicas, if the image lists this process as the current
+    /// process of this broker id.
     pub(super) fn apply_image(&mut self, image: Arc<Image>) {
         // A broker never returns to an older image (M1).
         if let Some(known) = &self.image
@@ -42,9 +43,10 @@ impl Replicas {
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !is_first);
 
-        // Decide whether a replica that has no data on disk counts as complete. In the first image
-        // after startup it does not, because its data may have been lost. A replica that a later
-        // image assigns to this broker is new, so it cannot have lost anything.
+        // Decide whether a replica that has no data on disk counts as complete, which means that it
+        // cannot have lost committed records. A replica in the first image after startup does not,
+        // because its data may have been lost. A replica that a later image assigns to this broker
+        // is new, so it cannot have lost anything.
         let completeness = if is_first {
             Completeness::Unknown
         } else {
@@ -83,7 +85,8 @@ impl Replicas {
     }
 
     /// Gives this broker's replica the role that the image assigns to it. If the replica does not
-    /// exist yet, it is created with the completeness `if_new`.
+    /// exist yet, it is created. `if_new` then states whether its log is known to hold all
+    /// committed records that this broker acknowledged before it restarted.
     fn apply_partition(
         &mut self,
         partition: TopicPartition,
@@ -135,8 +138,9 @@ impl Replicas {
         }
     }
 
-    /// Starts leading in the most recently adopted epoch. R4: that epoch is always above all
-    /// previously known leader epochs.
+    /// Starts leading the partition in the leader epoch that this replica adopted last. That epoch
+    /// is always higher than all previously known leader epochs, so a process never becomes leader
+    /// twice in the same epoch (R4).
     pub(super) fn lead(&mut self, partition: TopicPartition, image: &Image) {
         let Some(topic) = image.topics.get(&partition.topic) else {
             return;

@@ -27,7 +27,8 @@ const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
-    /// Records may be appended as soon as the broker has passed in all waiting inputs.
+    /// No wait is in progress. Records may be appended as soon as the broker has delivered all its
+    /// queued inputs to this state machine.
     #[default]
     Open,
     /// A commit is in flight, and new records wait for it.
@@ -47,8 +48,9 @@ pub(super) struct Rounds {
     bytes: usize,
     /// Whether some of the waiting records must not be delayed.
     is_urgent: bool,
-    /// Whether an append has arrived since the last `Flush` input. If so, the broker may have more
-    /// appends to pass in.
+    /// Whether an append has arrived since the last `Flush` input. The broker sends `Flush` after
+    /// it has delivered its queued appends to this state machine, so more appends may follow while
+    /// this is true.
     is_unflushed: bool,
     /// The number of upcoming commits after which the leader does not wait for the acknowledged
     /// publishers to publish again. Set when too few of them published during the last wait.
@@ -56,7 +58,8 @@ pub(super) struct Rounds {
     /// The value that `skip` was last set to. It roughly doubles each time that too few publishers
     /// publish again during a wait.
     skipped_last: u32,
-    /// When the last commit started.
+    /// When the last group commit (one joint append of the waiting records of all partitions)
+    /// started.
     started: Mono,
 }
 
@@ -74,7 +77,8 @@ impl Rounds {
         self.is_unflushed = false;
     }
 
-    /// Records the start of a commit whose publishers wait for followers.
+    /// Records the start of a group commit whose publishes are acknowledged only after followers
+    /// have stored the records. New records wait while this commit is in flight.
     pub(super) fn started(&mut self, now: Mono) {
         self.phase = Phase::InFlight {
             until: now + IN_FLIGHT_MS,
@@ -82,8 +86,8 @@ impl Rounds {
         self.started = now;
     }
 
-    /// Returns whether waiting records may be appended now. Must be called once in each step, with
-    /// the number of publishes that the step acknowledged.
+    /// Returns whether waiting records may be appended now. Must be called once in each step of the
+    /// replica state machine, with the number of publishes that the step acknowledged.
     pub(super) fn is_open(&mut self, now: Mono, acknowledged: usize) -> bool {
         self.await_publishers(now, acknowledged);
 
@@ -105,8 +109,8 @@ impl Rounds {
         }
         self.phase = Phase::Open;
 
-        // The broker may have more appends to pass in. Wait for the `Flush` input, so that they
-        // become part of the same commit.
+        // The broker may have more queued appends to deliver to this state machine. Wait for the
+        // `Flush` input that follows them, so that they become part of the same commit.
         if self.is_unflushed {
             return false;
         }
@@ -156,7 +160,9 @@ impl Rounds {
         }
     }
 
-    /// Returns whether a commit is likely to start within [`RETURN_MS_MAX`].
+    /// Returns whether this leader is likely to start its next group commit within
+    /// [`RETURN_MS_MAX`] milliseconds. A group commit appends and replicates the waiting records of
+    /// all partitions together.
     pub(super) fn is_imminent(&self) -> bool {
         self.is_unflushed || matches!(self.phase, Phase::Returning { .. })
     }

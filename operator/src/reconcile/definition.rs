@@ -13,14 +13,15 @@ use std::time::Duration;
 const DISCOVERY_LAG_MAX: Duration = Duration::from_secs(3);
 
 impl Pass<'_> {
-    /// Returns whether the CRD of this object, which is being deleted, was deleted too.
+    /// Returns whether the Topic CRD has been deleted or is being deleted. Called for a Topic
+    /// object that is itself being deleted.
     pub(super) async fn definition_was_deleted(&self) -> Result<bool, kube::Error> {
         let api: Api<CustomResourceDefinition> = Api::all(self.context.kube.clone());
         let deleted = match api.get_metadata(Topic::crd_name()).await {
             Ok(definition) => {
-                // A CRD that was created after this object's deletion has been reinstalled, so the
-                // earlier CRD was deleted. This happens when a CRD is removed by force: its objects
-                // stay in etcd, and reappear when the CRD is installed again.
+                // If the CRD is newer than this object's deletion, then an earlier CRD was deleted
+                // and has been reinstalled since. This happens when a CRD is removed by force: its
+                // objects stay in etcd, and reappear when the CRD is installed again.
                 let is_reinstalled = definition.metadata.creation_timestamp
                     >= self.topic.metadata.deletion_timestamp;
                 Ok(is_reinstalled || definition.metadata.deletion_timestamp.is_some())

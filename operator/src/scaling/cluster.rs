@@ -10,8 +10,9 @@ use pubsub_core::wire::admin::{
 };
 use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 
-/// The timeout for a change on the brokers. It is shorter than the client's response timeout, so
-/// that the broker can still report why a change failed.
+/// The timeout that is sent with each request that changes the cluster, such as a drain, in
+/// milliseconds. It is shorter than the client's response timeout, so that the broker can still
+/// report why a change failed.
 const CHANGE_TIMEOUT_MS: u32 = 8_000;
 
 /// A client for one specific Pubsub cluster, identified by `id`, that is reached through the
@@ -22,7 +23,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the cluster of the first broker that responds.
+    /// Requests the cluster id from the first broker that responds, and returns a client for that
+    /// cluster.
     pub(super) async fn find(client: &Client) -> anyhow::Result<Self> {
         let response = client.transport().send(Request::get("/metadata")).await?;
         let id = response

@@ -1,4 +1,5 @@
-//! Schedules with lost, rolled-back, swapped, full and slow volumes, and with wrong clocks.
+//! Chaos test schedules (sequences of injected faults) with lost, rolled-back, swapped, full and
+//! slow volumes, and with wrong clocks.
 
 use super::world::{FREE_BYTES_MIN, World, orders};
 use crate::history::check::Rule;
@@ -40,8 +41,8 @@ pub(super) async fn leader_lost(world: &World) -> anyhow::Result<()> {
 }
 
 /// Deletes the controller's volume, and waits until that broker is a voter again. A broker with a
-/// new volume regains its vote only after a while. The wait is needed because no other voter may
-/// lose its volume during that time.
+/// new volume regains its vote only after a while. Until then, the test must not delete the volume
+/// of another voter, so this function waits.
 pub(super) async fn voter_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.controller().await?], "voter, the controller").await?;
     voters_whole(world).await

@@ -84,10 +84,10 @@ impl<'a> TopicObject<'a> {
         self.namespace.get(&self.object()).await
     }
 
-    /// Returns a condition.
+    /// Returns the condition of type `kind` from the Topic's status.
     ///
     /// # Errors
-    /// When the object or the condition is absent.
+    /// Fails if the Topic or the condition does not exist.
     pub async fn condition(&self, kind: &str) -> anyhow::Result<Value> {
         let object = self.get().await?;
         let conditions = object["status"]["conditions"]

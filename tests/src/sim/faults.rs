@@ -9,8 +9,9 @@ use pubsub_core::control::gossip::{GossipEntry, GossipMessage};
 use pubsub_core::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId};
 use pubsub_core::peer::messages::Message;
 
-/// Injects crashes, shutdowns, pauses, partitions, slow and failing disks, lost volumes, lossy and
-/// slow links, and false data from discovery and gossip (D1), with pauses between the faults.
+/// Injects crashes, shutdowns, pauses, network partitions, slow and failing disks, lost volumes,
+/// and lossy and slow links, with pauses between the faults. Also injects false data from discovery
+/// and gossip, which must never change a persisted decision (D1).
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.

@@ -14,7 +14,8 @@ const BETWEEN: Duration = Duration::from_millis(50);
 /// How long a broker may take to respond.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Watches one broker until it is stopped.
+/// Polls one broker until `stop` is signaled. Returns a history with the broker's claims to be the
+/// controller, and a violation for each time that its metadata version decreased without a restart.
 pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
     let http = Http::new();
     let mut history = History::default();

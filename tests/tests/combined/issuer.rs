@@ -58,7 +58,7 @@ impl Key {
 pub(crate) struct State {
     pub(crate) discovery: Value,
     pub(crate) keys: Vec<Value>,
-    /// Whether it closes every connection without a response.
+    /// Whether the issuer simulates an outage by closing every connection without a response.
     pub(crate) is_down: bool,
     pub(crate) fetches: u64,
 }

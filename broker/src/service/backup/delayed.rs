@@ -108,9 +108,10 @@ pub(crate) async fn import(
         .await
     {
         Ok(_) => {}
-        // Both errors below mean that this batch was already imported, so treat them as success.
-        // The log already contains this producer's sequence numbers up to the end of the batch or
-        // beyond, and a producer's sequence has no gaps.
+        // The next two cases are a duplicate sequence number, and an error that reports a next
+        // expected sequence number of `end` or higher. In both, the log already contains this
+        // producer's sequence numbers up to the end of the batch. A producer's sequence has no
+        // gaps, so the batch was already imported. Treat both cases as success.
         Err(error) if error.code() == ProblemCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => return Err(retriable(error).partition(to.partition)),

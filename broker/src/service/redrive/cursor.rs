@@ -18,8 +18,8 @@ pub(super) struct Position {
     /// The end offset of each partition when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
     /// The number of dead letters after this position that this redrive has already published and
-    /// counted. The redrive published them early because it completed an unfinished step of another
-    /// request.
+    /// counted. A redrive that finds an unfinished step of another redrive request completes that
+    /// step first. The dead letters of that step can lie after this position.
     #[serde(default)]
     pub(super) counted_ahead: u64,
 }

@@ -45,7 +45,8 @@ pub(crate) struct Entry {
 /// Returns one page of a queue's dead letters.
 ///
 /// # Errors
-/// 401, 403 or 404, or any error of a read.
+/// Returns 401 or 403 if the caller is not authenticated or not authorized, and 404 if the group or
+/// the topic does not exist. Also returns any error from reading the dead-letter topic.
 pub(crate) async fn list(
     service: &Service,
     cx: &Context,
@@ -141,7 +142,8 @@ impl Listing {
         self.entries.len() >= limit || self.bytes >= REDRIVE_BATCH_BYTES
     }
 
-    /// Adds dead letters, and returns the offset of the first one that does not fit.
+    /// Adds dead letters to this page until it is full. Returns the offset of the first dead letter
+    /// that does not fit, or `None` if all fit.
     fn add(
         &mut self,
         partition: u32,

@@ -27,11 +27,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 type Open = (TopicPartition, ProducerEpoch, Offset);
 
 impl Service {
-    /// Lists the incomplete and the hanging transactions that the caller may see. If `topic` is
-    /// given, lists only those that write to it.
+    /// Lists the transactions that the caller may see and that are incomplete or hanging. An
+    /// incomplete transaction is still open, or its commit or abort markers are still being
+    /// written. A hanging transaction is open in a partition, but no coordinator knows it. If
+    /// `topic` is given, lists only the transactions that write to that topic.
     ///
     /// # Errors
-    /// 401, 403 or 404; 503 while a coordinator is unavailable.
+    /// Returns 401 or 403 if the caller is not authenticated or not authorized, 404 if `topic` does
+    /// not exist, and 503 while a coordinator is unavailable.
     pub(crate) async fn incomplete_transactions(
         &self,
         cx: &Context,
@@ -165,8 +168,9 @@ impl Service {
         if open.is_empty() {
             return Ok((open, unreachable));
         }
-        // Query the leaders again, to exclude transactions that ended between the first query and
-        // the coordinators' responses.
+        // A transaction that ended normally after the first query of the leaders is also unknown to
+        // its coordinator. Query the leaders again, so that such a transaction is not reported as
+        // hanging.
         let (still_open, more) = self.oldest_open(leaders).await;
         let unreachable: BTreeSet<_> = unreachable.into_iter().chain(more).collect();
         Ok((&open & &still_open, unreachable.into_iter().collect()))

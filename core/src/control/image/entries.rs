@@ -22,7 +22,7 @@ pub struct PartitionEntry {
     pub leader: Option<BrokerId>,
     /// Grows with every change of leader, and whenever the leader's process restarts (R4).
     pub leader_epoch: LeaderEpoch,
-    /// Grows with every change of this entry.
+    /// The version of this partition entry. It increases with every change to the entry.
     pub part_epoch: PartEpoch,
     /// The previous `min_isr`, if the topic's `min_isr` was raised while too few replicas were in
     /// sync. It applies to this partition until enough replicas are in sync, and is then cleared.
@@ -41,8 +41,9 @@ impl PartitionEntry {
             .max(1)
     }
 
-    /// Returns how many in-sync replicas must compare their logs after a restart to ensure that at
-    /// least one of the compared logs is intact (R7).
+    /// Returns how many in-sync replicas must compare their logs before a restarted replica may
+    /// become leader. A restarted replica may have lost the end of its log. Comparing this many
+    /// logs ensures that at least one of them holds all committed records (R7).
     pub fn logs_to_compare(&self, config: &TopicConfig) -> usize {
         usize::try_from(self.floor(config))
             .unwrap_or(usize::MAX)

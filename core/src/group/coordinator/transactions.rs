@@ -35,9 +35,10 @@ struct Call {
 }
 
 impl Call {
-    /// Responds to the request although the transaction's markers have not been written yet. If the
-    /// request has an outcome, that outcome is sent once the round is committed. Otherwise the
-    /// response is a `Concurrent` error, and the client must retry.
+    /// Responds to the request although the transaction's commit or abort markers have not been
+    /// written yet. If `outcome` already holds the response, it is sent once the log records of
+    /// `next` are committed. Otherwise the response is a `Concurrent` error, and the client must
+    /// retry.
     fn stop_waiting(self, next: &mut Round) {
         let outcome = self.outcome.ok_or(TransactionError::Concurrent);
         next.reply_idempotent(self.ticket, reply(outcome));
@@ -48,9 +49,11 @@ impl Call {
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     entries: BTreeMap<TransactionalId, Entry>,
-    /// The ids that have an incomplete transaction.
+    /// The transactional ids whose transaction is still open, or is waiting for its commit or abort
+    /// markers to be written.
     incomplete: BTreeSet<TransactionalId>,
-    /// The ids whose entries must be written in the next round.
+    /// The transactional ids whose entries must be written in the next round (the coordinator's
+    /// next batch of log records).
     changed: BTreeSet<TransactionalId>,
     /// The ids whose transaction completed since the last tick. Their entries are not written until
     /// the next tick. If a busy producer starts its next transaction before then, one write covers
@@ -76,9 +79,9 @@ impl Transactions {
         self.image = Some(Arc::clone(image));
     }
 
-    /// Handles a request. The response is normally sent when the round `next` completes. If the
-    /// request must wait until the transaction's commit or abort markers are written, it waits in
-    /// `parked` for up to [`WAIT_MS`].
+    /// Handles a request. The response is normally sent once `next`, the coordinator's next batch
+    /// of log records, is committed. If the request must wait until the transaction's commit or
+    /// abort markers are written, it waits in `parked` for up to [`WAIT_MS`].
     pub(super) fn request(
         &mut self,
         now: Mono,
@@ -182,8 +185,8 @@ impl Transactions {
         of_tenant.count() >= TENANT_IDS_MAX
     }
 
-    /// Runs `change` on an entry, if it exists. If the entry changed, the next round writes it to
-    /// the log.
+    /// Runs `change` on the entry of the transactional id `id`, if that entry exists. A changed
+    /// entry is written to the log in the next round (the coordinator's next batch of log records).
     fn update<T>(
         &mut self,
         id: &TransactionalId,
@@ -275,7 +278,8 @@ impl Transactions {
         self.changed.extend(expired.map(|(id, _)| id));
     }
 
-    /// Adds log records for the entries that changed.
+    /// For each transactional id whose entry has changed, adds a log record to `next`, the
+    /// coordinator's next batch of log records.
     pub(super) fn log_changes(&mut self, now: Mono, next: &mut Round) {
         for id in std::mem::take(&mut self.changed) {
             self.completed.remove(&id);

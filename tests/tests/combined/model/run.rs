@@ -35,7 +35,7 @@ pub(super) struct Run {
     pub(super) via: u32,
     pub(super) topics: [Topic; 2 * TOPICS],
     pub(super) tenant: String,
-    /// The consumer group.
+    /// The name of this run's consumer group.
     pub(super) group: String,
     /// The topic, partition and record of a delayed publish that may not have arrived yet.
     pub(super) delayed: Option<(usize, usize, Expected)>,

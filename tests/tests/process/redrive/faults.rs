@@ -135,9 +135,10 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
 
     queue.write_letters(&dead, 2_500..8_000, 2).await;
 
-    // Leave a redrive half finished. After broker 3 is killed, only one of this topic's two
-    // partitions accepts records. The redrive therefore publishes only half of the dead letters
-    // that it has recorded as its intent.
+    // Leave a redrive half finished. A redrive first stores an intent, which lists the dead letters
+    // that it is about to publish. After broker 3 is killed, only one of this topic's two
+    // partitions accepts records. The redrive therefore publishes only half of the dead letters in
+    // its intent.
     let half = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
     half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
         .await;

@@ -56,7 +56,8 @@ impl Log {
             .expect(200)
     }
 
-    /// Takes at least one job.
+    /// Takes jobs from the work queue of `group`, and asserts that the response contains at least
+    /// one.
     async fn take(&self, group: &str) -> Value {
         let taken = self
             .post(

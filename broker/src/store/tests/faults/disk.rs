@@ -41,9 +41,10 @@ pub(super) enum Event {
         node: Node,
         caller: String,
     },
-    /// A call that needed disk space, and whether it succeeded.
+    /// A file system call that needed disk space. The value is `false` if the call failed because
+    /// the disk was full.
     Allocate(bool),
-    /// A line from the workload.
+    /// A line of text that the traced test workload added to the trace.
     Note(String),
 }
 
@@ -266,7 +267,8 @@ impl Trace {
             .collect()
     }
 
-    /// Returns the changes among the first `count` events, and whether each is durable by then.
+    /// Returns the file and directory changes among the first `count` events. Each change is paired
+    /// with whether it is durable after those `count` events.
     fn changes(&self, count: usize) -> impl Iterator<Item = (&Change, bool)> {
         // A change is durable if the first sync of its file or directory after the change
         // succeeded. A later sync does not help, because Linux does not write the pages again after
@@ -308,7 +310,8 @@ fn parent(path: &str) -> &str {
 }
 
 fn put(file: &mut Vec<u8>, at: usize, data: &[u8]) {
-    // Pad the file with zeros. In a debug build, `extend_from_slice` is much faster than `resize`.
+    // Pad the file with zeros up to the end of the write. Use `extend_from_slice`, because it is
+    // much faster than `resize` in a debug build.
     file.extend_from_slice(&vec![0; (at + data.len()).saturating_sub(file.len())]);
     file[at..at + data.len()].copy_from_slice(data);
 }
