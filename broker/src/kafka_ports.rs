@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 pub(crate) struct Ports {
     /// The listener for clients that can reach every broker, and its advertised address.
     each: Option<(TcpListener, String)>,
-    /// The listener for clients that can reach only one address, and the node that is presented as
-    /// the only broker.
+    /// The listener for clients that can reach only one address. Those clients are told that the
+    /// cluster has a single broker, which the `Node` describes.
     outside: Option<(TcpListener, Node)>,
 }
 

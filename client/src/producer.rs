@@ -404,7 +404,7 @@ impl Producer {
         self.deliveries(&answer, count)
     }
 
-    /// Reads the response to a request with `count` records.
+    /// Converts the response to a publish of `count` records into one `Delivery` for each record.
     fn deliveries(&self, answer: &Answer, count: usize) -> Result<Vec<Delivery>, PublishError> {
         if self.config.delay.is_some() {
             return Ok(vec![self.delayed(answer)?; count]);
@@ -474,8 +474,8 @@ impl Producer {
             Err(error) => {
                 let code = error.problem_code();
                 // These errors may mean that the cached partition count or partitioner is stale, so
-                // clear the cache. If the topic's partitioner was changed, the broker reports an
-                // invalid partition.
+                // clear the cache. `ValidationFailed` is included because the broker rejects the
+                // chosen partition as invalid if the topic's partitioner was changed.
                 if matches!(
                     code,
                     Some(
@@ -487,11 +487,12 @@ impl Producer {
                     lanes.learn(None);
                 }
                 let error = PublishError::from(error);
-                // After these two errors, do not reuse the sequence number, so that the next
-                // records start a new epoch. `OutOfOrder` means a sequence gap that persisted
-                // through the retries, and the next records would hit the same gap.
-                // `DuplicateSequence` means that the log already holds this sequence number, so the
-                // next records could be mistaken for duplicates.
+                // `lane.refused()` lets the next records reuse this sequence number. Without that
+                // call, they start a new producer epoch. Two errors require a new epoch.
+                // `OutOfOrder` means a sequence gap that persisted through the retries, and the
+                // next records would hit the same gap. `DuplicateSequence` means that the log
+                // already holds this sequence number, so the next records could be mistaken for
+                // duplicates.
                 let is_usable = !matches!(
                     code,
                     Some(ProblemCode::OutOfOrder | ProblemCode::DuplicateSequence)

@@ -17,12 +17,14 @@ pub enum Invariant {
     /// Once an admin change is acknowledged, every later committed image contains it, unless
     /// another change undoes it.
     M2,
-    /// Acknowledged `acks=all` records are never lost.
+    /// Records acknowledged with `acks=all` survive if at most `min_isr - 1` in-sync replicas, and
+    /// only a minority of the voters, lose their volumes.
     R1,
     /// Two replicas have the same epoch and bytes at every offset that is below both high
     /// watermarks.
     R2,
-    /// Committed offsets are never reused; the high watermark grows within a leader epoch.
+    /// The offsets of committed records are never reused. Within a leader epoch, the high watermark
+    /// only increases.
     R3,
     /// There is at most one leader per partition and leader epoch, and a process becomes leader at
     /// most once in each epoch.
@@ -40,18 +42,21 @@ pub enum Invariant {
     G1,
     /// If consumers commit after processing, every produced record is processed.
     G2,
-    /// Every partition of a group's topics has a live member as its target owner.
+    /// Every partition of a group's topics is assigned to a live member, which owns the partition
+    /// or is due to take it over.
     G3,
     /// A job whose acknowledgement was confirmed to the worker is not redelivered.
     W1,
     /// Records with the same key are delivered one at a time, in order.
     W2,
-    /// No record or offset of an aborted or undecided transaction is read as committed.
+    /// A reader of committed records never gets a record or a consumer offset of an aborted or
+    /// undecided transaction.
     X1,
     /// A transaction commits in all its partitions and groups or in none, and an acknowledged
     /// commit is kept.
     X2,
-    /// A fenced producer commits nothing.
+    /// Once a transactional id has a newer epoch, its earlier producers are fenced and can commit
+    /// nothing.
     X3,
     /// After faults stop, every transaction ends.
     X4,

@@ -34,13 +34,14 @@ const SAMPLES_MAX: usize = 5;
 /// One of a tenant's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {
-    /// [`Quotas::stored_bytes`].
+    /// The limit on the bytes that a tenant's topics store ([`Quotas::stored_bytes`]).
     StoredBytes,
-    /// [`Quotas::partitions`].
+    /// The limit on the number of partitions in a tenant's topics ([`Quotas::partitions`]).
     Partitions,
-    /// [`Quotas::publish_bytes_per_second`] or [`Quotas::read_bytes_per_second`].
+    /// The limit on the bytes per second that a tenant publishes
+    /// ([`Quotas::publish_bytes_per_second`]) or reads ([`Quotas::read_bytes_per_second`]).
     Rate(Rate),
-    /// [`Quotas::connections`].
+    /// The limit on a tenant's open connections ([`Quotas::connections`]).
     Connections,
 }
 
@@ -110,11 +111,12 @@ pub type Report = BTreeMap<String, Used>;
 pub struct Used {
     stored_bytes: u64,
     connections: u64,
-    /// Indexed by [`Rate`].
+    /// The tenant's published bytes and read bytes, indexed by [`Rate`].
     flows: [Flow; 2],
 }
 
-/// The bytes of one tenant in one direction on one broker.
+/// The number of bytes that one tenant has either published or read on one broker, as a total and
+/// as a rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Flow {
@@ -156,7 +158,7 @@ struct Account {
     here: Used,
     /// The sum of the other brokers' reports.
     elsewhere: Usage,
-    /// Indexed by [`Rate`].
+    /// The rate limiters for publishing and for reading, indexed by [`Rate`].
     limiters: [Limiter; 2],
     /// The time and the running byte totals of each recent measurement.
     samples: VecDeque<(Mono, [u64; 2])>,
@@ -206,7 +208,7 @@ impl Ledger {
         }
     }
 
-    /// Counts bytes that were published or read here.
+    /// Counts bytes that a tenant published or read on this broker.
     pub fn charge(&mut self, now: Mono, tenant: &str, rate: Rate, bytes: u64) {
         let Some(account) = self.accounts.get_mut(tenant) else {
             return;
@@ -216,7 +218,8 @@ impl Ledger {
         account.limiters[rate as usize].charge(now, bytes);
     }
 
-    /// Admits a write of any size to a tenant's topic.
+    /// Checks whether a tenant may write to its topics. The size of the write is not considered,
+    /// only the bytes that are already stored.
     ///
     /// # Errors
     /// Fails if the tenant has reached its quota for stored bytes.
@@ -241,7 +244,8 @@ impl Ledger {
         )
     }
 
-    /// Admits one more connection in addition to the `open_here` connections on this broker.
+    /// Checks whether a tenant may open one more connection. `open_here` is the number of
+    /// connections that the tenant already has on this broker.
     ///
     /// # Errors
     /// Fails if the tenant has reached its quota for connections.
@@ -281,7 +285,8 @@ impl Ledger {
         }
     }
 
-    /// Returns how many requests were refused or delayed here.
+    /// Returns how many of a tenant's requests this broker has rejected or delayed because of
+    /// `quota`.
     pub fn throttled(&self, tenant: &str, quota: Quota) -> u64 {
         self.accounts
             .get(tenant)

@@ -20,7 +20,8 @@ use tracing::{info, warn};
 /// server could hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Annotates new claims periodically. Runs until the future is dropped, which is safe at any point.
+/// Periodically adds the annotations that prevent pruning to the brokers' persistent volume claims.
+/// Runs until the future is dropped, which is safe at any point.
 pub(crate) async fn follow(context: Arc<Context>) {
     let Some(statefulset) = context.config.statefulset.as_deref() else {
         return;

@@ -32,10 +32,11 @@ const BROKER_DEADLINE: Duration = Duration::from_secs(5);
 /// can serve the same request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of feed events queued for the loop.
+/// The maximum number of events from the brokers' event feed that can wait in the queue of the
+/// reconcile loop.
 const FEED_MAX: usize = 256;
 
-/// Runs the operator until `stop`.
+/// Runs the operator until `stop` is cancelled.
 pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
     let listener = TcpListener::bind((config.host.as_str(), config.port))
         .await

@@ -40,7 +40,8 @@ const TRANSFER_GRACE: Duration = Duration::from_millis(3_000);
 /// position to wait for.
 const BEYOND: Offset = 1_000_000;
 
-/// The results of a [`Fetch`], each with the index of its partition.
+/// The results of a [`Fetch`], one for each partition. Each result is paired with the partition's
+/// index in the request.
 type Fetched = Vec<(usize, ServiceResult<Page>)>;
 
 /// Where one partition is read from next.
@@ -102,15 +103,16 @@ pub(crate) struct Reading<'a> {
     /// Whether the reader gets batches exactly as they are stored, as Kafka clients do. If set, the
     /// partitions are read in the order given. See [`Fetch::exact`].
     pub(crate) exact: bool,
-    /// See [`Fetch::isolation`].
+    /// The isolation level, which determines whether reads end at the high watermark or at the last
+    /// stable offset. It applies only if `exact` is set. See [`Fetch::isolation`].
     pub(crate) isolation: Isolation,
     /// The maximum number of records in all pages together.
     pub(crate) records_max: u32,
     /// The approximate maximum number of bytes to read from all partitions together. The first
     /// batch is read even if it exceeds this limit.
     pub(crate) bytes_max: usize,
-    /// Whether the reader receives whole batches, so that no partial batch is left for its next
-    /// request.
+    /// Whether the reader always receives whole batches. If not, a response may end in the middle
+    /// of a batch, and that batch is cached for the reader's next request.
     pub(crate) whole_batches: bool,
     /// How long to keep retrying if no replica can serve the read. The retries may continue past
     /// the reader's deadline for waiting for new records.
@@ -132,7 +134,8 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Returns the parameters for reading one stored batch, for a reader that does its own retries.
+    /// Returns the parameters for reading one batch exactly as it is stored. A failed read is not
+    /// retried, so the caller must do its own retries.
     pub(crate) fn exact(service: &'a Service, topics: &'a [Topic], cx: &'a Context) -> Self {
         Self {
             service,
@@ -214,8 +217,8 @@ impl Service {
         (is_same_leader && !is_trimmed).then_some(page)
     }
 
-    /// Reads from one broker's replicas. `has_responded` is set if that broker responded a moment
-    /// ago.
+    /// Reads from the replicas on the broker `replica`. `has_responded` is true if that broker has
+    /// just responded to an earlier request. It is then given more time to transfer the records.
     async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, has_responded: bool) -> Fetched {
         if replica == self.id {
             return self.fetch_here(&fetch).await;
@@ -263,7 +266,8 @@ impl Service {
     }
 }
 
-/// Returns the pages of another broker's response; `None` if it is malformed.
+/// Decodes another broker's response to a fetch into one result for each partition: a page (the
+/// records read from that partition) or an error. Returns `None` if the response is malformed.
 fn decode_fetched(
     replica: BrokerId,
     partitions: &[u32],
@@ -289,7 +293,8 @@ fn decode_fetched(
     heads.into_iter().map(decode).collect()
 }
 
-/// Returns the hash that assigns a reader to a replica.
+/// Returns a hash of the reader's consumer id or group id. The hash is used to choose a replica, so
+/// that the same reader keeps reading from the same replica.
 pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     let name = match (consumer, reader) {
         (Some(consumer), _) | (None, Reader::Consumer(consumer)) => consumer.as_str(),

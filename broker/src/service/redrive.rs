@@ -32,8 +32,10 @@ type Selection = BTreeMap<u32, BTreeSet<Offset>>;
 /// which to continue.
 ///
 /// # Errors
-/// 401, 403 or 404; `CONFLICT` for a compacted topic; `UNSUPPORTED` during an upgrade; any error of
-/// a publish. Retrying is safe.
+/// Fails with 401 or 403 if the caller lacks permission, and with 404 if the topic or the group
+/// does not exist. Fails with `CONFLICT` if the topic is compacted, and with `UNSUPPORTED` if the
+/// cluster's feature level does not allow redrives yet. Can also fail with any error of a publish.
+/// Retrying is safe.
 ///
 /// # Cancel safety
 /// Dropping the future does not stop the redrive.
@@ -211,9 +213,10 @@ impl Redrive<'_> {
         {
             let partition = self.position.partition;
             // Advance past offsets that are already marked as redriven, before checking whether
-            // this request must stop. The position that is returned to the client must not lie
-            // inside a marked range. The number of dead letters is stored only for a range as a
-            // whole, so part of a range could not be counted.
+            // this request must stop. The marks are ranges of offsets, and the number of dead
+            // letters is stored only for each range as a whole. If the position returned to the
+            // client were inside a range, the next request could not count the dead letters in the
+            // rest of that range.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
                 self.position.partition = partition + 1;
@@ -421,8 +424,9 @@ impl Redrive<'_> {
                 .count();
             self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
 
-            // Stop once this request's own plan has been carried out. If the completed intent
-            // belonged to another request, loop and submit the plan again.
+            // The coordinator returned an intent (a logged redrive step), which is now complete. If
+            // that intent was this request's own plan, stop. If it belonged to another request,
+            // loop and submit the plan again.
             if intent.id == plan.id {
                 break;
             }

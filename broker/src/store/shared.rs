@@ -60,7 +60,8 @@ impl Shared {
         self.logs.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads and checks the batches of an extent that overlap `wanted`.
+    /// Reads and verifies the batches of `extent` that overlap the offsets in `wanted`. An extent
+    /// is a range of consecutive batches of one replica in one segment.
     pub(super) fn verify_batches(
         &self,
         partition: TopicPartition,
@@ -76,9 +77,9 @@ impl Shared {
         verified
     }
 
-    /// Reports each extent of a segment as possibly corrupt, so that it is checked and repaired.
-    /// The last offset of each extent is reported, because a file that was cut short has lost its
-    /// last batches.
+    /// Reports each extent of a segment as possibly corrupt, so that it is checked and repaired. An
+    /// extent is a range of consecutive batches of one replica. The last offset of each extent is
+    /// reported, because a truncated file has lost its last batches.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
         for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
             .into_iter()

@@ -89,8 +89,9 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Returns the partitions of compacted topics. The internal topic of groups is kept short by a
-/// different mechanism.
+/// Returns the partitions of compacted topics, each with its topic's compaction timing. Internal
+/// topics are excluded. The `__groups` topic is kept short by snapshots of the coordinator's state
+/// instead.
 fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
     let Some(image) = broker.image() else {
         return BTreeMap::new();
@@ -138,7 +139,7 @@ struct Now {
 /// When to read a log's compaction state from the store again.
 #[derive(Clone, Copy)]
 enum Next {
-    /// When compaction is due.
+    /// Read the state again once these conditions for compaction are met.
     Due(Due),
     /// Read the state again at this time, in milliseconds since 1970. Used if the topic has a
     /// minimum or maximum compaction lag. Whether compaction is due then depends on the ages of the
@@ -297,7 +298,8 @@ async fn is_overdue(
 }
 
 /// Runs one round of compaction: removes each record in `range` for which `newest` lists a newer
-/// record with the same key. The return value has the same meaning as that of [`compact`].
+/// record with the same key. Like [`compact`], returns the log's compaction progress, or `None` if
+/// the log changed in the meantime and the compaction must be retried.
 async fn round(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -399,7 +401,8 @@ async fn aside<T: Send + 'static>(
     })
 }
 
-/// Returns the changes to make to a run of consecutive batches.
+/// Decides how to compact a sequence of consecutive batches. Returns the changes to make to the
+/// batches, and the updated compaction state for the next call.
 fn decide(
     mut way: Compaction,
     remembered: &BTreeSet<Offset>,

@@ -8,13 +8,13 @@ use pubsub_core::control::rebalance::{self, Rebalance};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks for whether a plan is needed.
+/// The interval between checks for whether a rebalance plan is needed.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// Proposes plans until cancelled.
+/// Proposes rebalance plans until cancelled.
 ///
 /// # Errors
-/// If the planner panics.
+/// Fails if the planner panics.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     cancel
         .run_until_cancelled(plan_forever(&service))

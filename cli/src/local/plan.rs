@@ -115,7 +115,7 @@ impl LocalPlan {
     /// Returns the ports that can't be bound now.
     ///
     /// # Errors
-    /// As [`LocalPlan::ports`].
+    /// Fails if a port would exceed 65535 or be used twice, as [`LocalPlan::ports`] does.
     pub(crate) fn busy_ports(&self) -> Result<Vec<BusyPort>, String> {
         let busy = |(port, purpose, option): (u16, String, &'static str)| {
             let error = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err()?;
@@ -144,7 +144,7 @@ impl LocalPlan {
         self.data.join("cluster-secret")
     }
 
-    /// Returns the directory of the logs.
+    /// Returns the directory that holds the log files of the child processes.
     pub(crate) fn log_dir(&self) -> PathBuf {
         self.data.join("log")
     }

@@ -19,12 +19,13 @@ pub enum Due {
 }
 
 impl Producer {
-    /// Publishes records in one request, to be delivered when they are due. The result has the id
-    /// that [`crate::admin::Admin::cancel_delayed`] takes. `due` replaces
-    /// [`super::ProducerConfig::delay`].
+    /// Publishes records in one request, to be delivered when they are due. `due` overrides
+    /// [`super::ProducerConfig::delay`] for this call. To cancel the delivery, pass the id in the
+    /// result to [`crate::admin::Admin::cancel_delayed`].
     ///
     /// # Errors
-    /// See [`Producer::publish_many`].
+    /// Fails if the records were not published, or if the outcome is unknown. The error type is the
+    /// same as for [`Producer::publish_many`].
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.

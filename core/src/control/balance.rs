@@ -12,11 +12,12 @@ use crate::Mono;
 use crate::ids::{At, BrokerId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of partitions in one group. It bounds the size of a metadata change, and how
-/// many partitions are paused at once.
+/// The maximum number of partitions whose leadership is returned to the preferred replicas at the
+/// same time, as one group. It bounds the size of a metadata change, and how many partitions are
+/// paused at once.
 pub(super) const GROUP_MAX: usize = 100;
 
-/// The controller's progress in returning leadership.
+/// The controller's progress in returning the leadership of partitions to their preferred replicas.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
     /// The partitions in the group whose leadership is currently being returned to the preferred

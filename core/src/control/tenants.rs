@@ -16,10 +16,10 @@ const TENANTS_MAX: usize = 1_000;
 const TENANTS_BYTES_MAX: usize = 2 << 20;
 /// The maximum length of a tenant's name, which is the same as for a Kubernetes namespace.
 const NAME_BYTES_MAX: usize = 63;
-/// The maximum length of a prefix. It leaves about half of the maximum topic name length for the
-/// rest of the name.
+/// The maximum length of a tenant's topic name prefix, in bytes. It leaves about half of the
+/// maximum topic name length for the rest of the name.
 const PREFIX_BYTES_MAX: usize = 128;
-/// The maximum length of `owner`.
+/// The maximum length of a tenant's `owner` field, in bytes.
 const OWNER_BYTES_MAX: usize = 512;
 
 /// Returns the operation that creates, replaces or deletes a tenant.
@@ -59,8 +59,9 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
 /// Validates a tenant on its own, without regard to other tenants or topics. Returns an error
 /// message if it is invalid.
 fn fault(name: &str, tenant: &Tenant) -> Option<String> {
-    // Requiring a letter or digit as the first character excludes the names of internal topics, and
-    // the path segments `.` and `..`.
+    // Require a letter or digit as the first character. This excludes the names of internal topics,
+    // which start with `__`. It also excludes `.` and `..`, which have a special meaning in a URL
+    // path.
     let is_plain = |text: &str, bytes_max| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -161,10 +162,11 @@ fn check_room(image: &Image, name: &str, tenant: &Tenant) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Rejects adding partitions to a topic if its tenant would exceed its quota.
+/// Checks whether `added` more partitions of `topic` fit within the partition quota of the topic's
+/// tenant.
 ///
 /// # Errors
-/// [`Refusal::QuotaExceeded`].
+/// Returns [`Refusal::QuotaExceeded`] if the tenant would exceed its quota.
 pub fn check_partition_quota(image: &Image, topic: &str, added: u32) -> Result<(), Refusal> {
     let Some((name, tenant)) = image.tenant_of(topic) else {
         return Ok(());

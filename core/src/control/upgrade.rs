@@ -91,7 +91,9 @@ fn outdated_process(from: BrokerId, message: &Message) -> Option<(BrokerId, RunI
     own.founders.is_none().then_some((from, own.run_id))
 }
 
-/// Returns whether a starting broker must look for outdated brokers, given the image on its volume.
+/// Returns whether a starting broker must check for running brokers of release 0.2.0 or older.
+/// `stored` is the image on its volume. The check is needed if there is no image, or if the image
+/// shows that such brokers may still be in the cluster.
 pub fn may_have_outdated_brokers(stored: Option<&Image>) -> bool {
     stored.is_none_or(|image| {
         let mut brokers = image.brokers.values();

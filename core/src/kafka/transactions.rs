@@ -112,7 +112,7 @@ impl InitProducerId {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Returns [`Malformed`] if the request is truncated or invalid.
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
         let id = from.nullable_string()?.map(str::to_owned);
         let timeout_ms = u64::try_from(from.i32()?).unwrap_or(0);
@@ -137,7 +137,7 @@ impl InitProducerId {
 /// Reads an AddPartitionsToTxn request. [`respond_by_partition`] writes the response.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or invalid.
 pub fn add_partitions(from: &mut Reader<'_>) -> Result<(Sender, Places<()>), Malformed> {
     Ok((
         Sender::read(from)?,
@@ -145,15 +145,16 @@ pub fn add_partitions(from: &mut Reader<'_>) -> Result<(Sender, Places<()>), Mal
     ))
 }
 
-/// Writes one code for each partition.
+/// Writes a response that has one error code for each partition, as for AddPartitionsToTxn and
+/// TxnOffsetCommit.
 pub fn respond_by_partition(to: &mut Writer, all: &Places<Code>) {
     cluster::write_topics(to.i32(0), all, |to, code| _ = to.i16(*code as i16));
 }
 
-/// Reads an AddOffsetsToTxn request, which names a group.
+/// Reads an AddOffsetsToTxn request. Returns the producer and the group id.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or invalid.
 pub fn add_offsets(from: &mut Reader<'_>) -> Result<(Sender, String), Malformed> {
     Ok((Sender::read(from)?, from.string()?.to_owned()))
 }
@@ -166,7 +167,7 @@ pub fn offsets_added(to: &mut Writer, code: Code) {
 /// Reads a TxnOffsetCommit request. [`respond_by_partition`] writes the response.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or invalid.
 pub fn commit_offsets<'a>(
     from: &mut Reader<'a>,
     v: i16,
@@ -196,7 +197,7 @@ pub fn commit_offsets<'a>(
 /// Reads an EndTxn request. Returns the producer and whether to commit.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or invalid.
 pub fn end(from: &mut Reader<'_>) -> Result<(Sender, bool), Malformed> {
     Ok((Sender::read(from)?, from.bool()?))
 }

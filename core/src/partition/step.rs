@@ -38,9 +38,10 @@ pub enum Input {
         partition: TopicPartition,
         batch: Batch,
     },
-    /// The broker has passed in all waiting appends, so the collected records can now be assigned
-    /// offsets, written and replicated. If an earlier commit is still in flight, the records may be
-    /// held back until it completes.
+    /// Signals that the broker has passed all waiting appends to the state machine. The state
+    /// machine can now assign offsets to the collected records, write them and replicate them. If
+    /// earlier records are still being committed, it may hold back the new records until that
+    /// commit completes.
     Flush {
         /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
@@ -81,7 +82,7 @@ pub enum Input {
     /// durable.
     Trim {
         partition: TopicPartition,
-        /// The leader epoch in which the offset was determined.
+        /// The leader epoch in which the caller computed `to`.
         leader_epoch: LeaderEpoch,
         /// The new log start. It may lie inside a batch, which then stays on disk.
         to: Offset,
@@ -121,10 +122,10 @@ pub enum Input {
 /// order in which they are returned.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Write in one transaction, sync, and then send [`Input::Written`]. Later writes may be issued
-    /// before this one completes. If it fails permanently, the process stops.
+    /// Write `writes` in one transaction, sync it, and then send [`Input::Written`]. Later writes
+    /// may be issued before this one completes. If a write fails permanently, the process stops.
     Write {
-        /// Identifies the write in its completion.
+        /// Identifies the write in the `Input::Written` that reports its completion.
         id: WriteId,
         /// One entry per partition.
         writes: Vec<ReplicaWrite>,
@@ -161,10 +162,12 @@ pub enum Action {
     Confirmed {
         /// The ticket from the confirmation request.
         ticket: Ticket,
-        /// Whether this broker was still the leader when the input arrived.
+        /// Whether this broker was confirmed to have still been the leader when the confirmation
+        /// was requested.
         leads: bool,
     },
-    /// The visible state of a replica has changed.
+    /// The state of a replica that is visible to the rest of the broker (its `ReplicaView`) has
+    /// changed.
     Visible {
         partition: TopicPartition,
         /// The new state, or `None` if the replica is no longer on this broker.

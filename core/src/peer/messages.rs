@@ -85,17 +85,17 @@ impl MessageBundle {
 pub struct Heard {
     /// The controller.
     pub id: BrokerId,
-    /// Its epoch.
+    /// The controller's epoch.
     pub epoch: ControllerEpoch,
 }
 
-/// New contents of an image.
+/// The contents of a new image, either in full or as changes to an earlier image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageBody {
     /// Operations on the image at `base`.
     Delta {
-        /// The image that they apply to.
+        /// The position of the image to which `ops` apply.
         base: At,
         /// The operations, in the order in which they apply.
         ops: Vec<Op>,
@@ -104,7 +104,8 @@ pub enum ImageBody {
     Full(Arc<Image>),
 }
 
-/// Control messages. Names of the Bully algorithm are kept: ELECTION, OK, COORDINATOR.
+/// Control messages between brokers. ELECTION, OK and COORDINATOR have the same names as in the
+/// Bully election algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Message {
@@ -116,7 +117,7 @@ pub enum Message {
         round: u64,
         /// The sender's epoch.
         epoch: ControllerEpoch,
-        /// The sender's accepted image.
+        /// The position, in the metadata history, of the newest image that the sender has accepted.
         accepted: At,
     },
     /// Voter to candidate: the response to ELECTION. If the voter has a higher id than the
@@ -126,7 +127,7 @@ pub enum Message {
         round: u64,
         /// The voter's epoch.
         epoch: ControllerEpoch,
-        /// The voter's accepted image.
+        /// The position, in the metadata history, of the newest image that the voter has accepted.
         accepted: At,
         /// The controller that the voter has recently heard from, if any.
         hears: Option<Heard>,
@@ -137,21 +138,24 @@ pub enum Message {
         cluster_id: Option<ClusterId>,
         /// The voter's volume.
         storage_id: StorageId,
-        /// Identifies the current start of the voter's process.
+        /// Identifies the current run of the voter's process on its volume. The value changes with
+        /// every restart.
         start: Start,
-        /// The founding voters that the voter was configured with.
+        /// The ids of the cluster's initial voters, according to this voter's configuration.
         genesis: Option<Vec<BrokerId>>,
     },
     /// Candidate to voters: requests a promise. This is phase 1 of the CASPaxos register.
     Claim {
         /// The claimed epoch.
         epoch: ControllerEpoch,
-        /// The candidate's accepted image.
+        /// The position, in the metadata history, of the newest image that the candidate has
+        /// accepted.
         accepted: At,
         /// Identifies the current start of the candidate's process. If the voter knows of a later
         /// start, the candidate's volume must have been rolled back to an older copy.
         start: Start,
-        /// The volume that the voter must have.
+        /// The id of the volume that the candidate expects the voter to have. A voter with a
+        /// different volume does not grant the promise.
         expect_storage: StorageId,
         /// The most recent start of the voter's process that the candidate knows of. The voter's
         /// current start must be the same or later. Otherwise the voter's volume was rolled back to
@@ -168,9 +172,9 @@ pub enum Message {
     Grant {
         /// The claimed epoch if the promise is granted, otherwise the voter's current epoch.
         epoch: ControllerEpoch,
-        /// Whether the voter promised.
+        /// Whether the voter promised the claimed epoch to the candidate.
         granted: bool,
-        /// The voter's accepted image.
+        /// The position, in the metadata history, of the newest image that the voter has accepted.
         accepted: At,
         /// The voter's accepted image, included only if it is newer than the candidate's image.
         image: Option<Arc<Image>>,
@@ -186,7 +190,7 @@ pub enum Message {
     Coordinator {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// The position of the barrier image.
+        /// The position of the first image that the new controller committed (the barrier).
         committed: At,
     },
     /// Controller to voters: proposes an image. This is phase 2 of the CASPaxos register.
@@ -195,11 +199,12 @@ pub enum Message {
         epoch: ControllerEpoch,
         /// The position of the proposed image. Its epoch is the proposer's.
         at: At,
-        /// Hash that the image must have.
+        /// The expected hash of the image that `body` produces.
         hash: ImageHash,
         /// The image.
         body: ImageBody,
-        /// The volume that the voter must have.
+        /// The id of the volume that the controller expects the voter to have. A voter with a
+        /// different volume does not accept the image.
         expect_storage: StorageId,
         /// The most recent start of the voter's process that the controller knows of. The voter's
         /// current start must be the same or later. Otherwise the voter's volume was rolled back to
@@ -208,17 +213,17 @@ pub enum Message {
     },
     /// Voter to controller: the voter has accepted the proposed image and synced it to disk.
     Accepted {
-        /// The epoch of the ACCEPT.
+        /// The controller epoch of the ACCEPT message that this message responds to.
         epoch: ControllerEpoch,
         /// The position of the image that the ACCEPT message proposed.
         at: At,
         /// The voter's volume. A response from a replaced volume does not count.
         storage_id: StorageId,
     },
-    /// Voter to controller: the voter does not have the delta's base image, and needs the full
-    /// image.
+    /// Voter to controller: requests the full image. The ACCEPT message contained only a delta
+    /// (changes to an earlier image), and the voter does not have that earlier image.
     NeedFull {
-        /// The epoch of the ACCEPT.
+        /// The controller epoch of the ACCEPT message that this message responds to.
         epoch: ControllerEpoch,
         /// The position of the image that the ACCEPT message proposed.
         at: At,
@@ -240,13 +245,13 @@ pub enum Message {
     },
     /// Broker to controller: the response to HEARTBEAT, which keeps the broker's session alive.
     HeartbeatAck {
-        /// The epoch of the HEARTBEAT.
+        /// The controller epoch of the HEARTBEAT message that this message responds to.
         epoch: ControllerEpoch,
         /// The sequence of the HEARTBEAT.
         sequence: u64,
         /// The epoch under which the process is registered, or 0 before it registers.
         broker_epoch: BrokerEpoch,
-        /// The sender's process.
+        /// Identifies the current run of the sender's process. The id changes with every restart.
         run_id: RunId,
         /// The image that the sender has applied.
         applied: At,
@@ -257,8 +262,8 @@ pub enum Message {
         stopping: bool,
         /// Whether the sender's storage accepts writes.
         storage_ok: bool,
-        /// The feature level that the sender needs. 0 if it needs none, or if its build does not
-        /// report this.
+        /// The feature level to which the sender wants the controller to raise the cluster. 0 if
+        /// the sender needs no particular level, or if its build does not report this.
         #[serde(default)]
         needs_level: u16,
     },
@@ -268,7 +273,7 @@ pub enum Message {
         epoch: ControllerEpoch,
         /// The position of the image.
         at: At,
-        /// Hash that the image must have.
+        /// The expected hash of the image that `body` produces.
         hash: ImageHash,
         /// The image's contents.
         body: ImageBody,
@@ -324,7 +329,7 @@ pub struct Pause {
     pub controller: BrokerId,
     /// The controller's epoch.
     pub epoch: ControllerEpoch,
-    /// Identifies the request within that epoch.
+    /// Identifies the pause request within the controller's epoch.
     pub sequence: u64,
     /// The partitions to pause, each with the epoch of the leader that is about to be replaced.
     pub partitions: Vec<(TopicPartition, LeaderEpoch)>,
@@ -345,7 +350,7 @@ pub struct Registration {
     pub api_base: String,
     /// The base URL of the broker's peer listener.
     pub peer_base: String,
-    /// Failure domain.
+    /// The zone (failure domain) in which the broker runs, if known.
     pub zone: Option<String>,
     /// The lowest and highest feature level that the broker supports.
     pub versions: (u16, u16),
@@ -411,7 +416,7 @@ pub struct ReplicateItem {
     pub batches: Vec<Batch>,
     /// The leader's high watermark.
     pub high_watermark: Offset,
-    /// The leader's first offset.
+    /// The first offset that the leader's log retains.
     pub log_start: Offset,
 }
 
@@ -434,12 +439,13 @@ pub enum ReplicateOutcome {
         /// The exclusive end of the range that is proven to match.
         match_end: Offset,
     },
-    /// The logs differ before `from`. The leader retries from an offset where they may agree
-    /// (KIP-101, KIP-279).
+    /// The follower's log differs from the leader's before the item's start offset, `from`. The
+    /// leader retries from an earlier offset, where the logs may agree (KIP-101, KIP-279).
     Diverged {
-        /// The follower's largest epoch not above the item's `prev_epoch`.
+        /// The highest leader epoch in the follower's log that is not above the `prev_epoch` of the
+        /// request's item.
         epoch: LeaderEpoch,
-        /// End offset of that epoch on the follower.
+        /// The offset at which the leader epoch `epoch` ends in the follower's log.
         end_offset: Offset,
     },
     /// The follower knows a newer leader.

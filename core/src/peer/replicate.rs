@@ -4,8 +4,8 @@
 //! Integers are little-endian. A request is `from epoch u64 · to epoch u64 · item count u32`,
 //! followed by its items. An item is `topic 16 bytes · partition u32 · leader epoch u32 · from u64
 //! · previous epoch u32 · high watermark u64 · log start u64 · length of the batches u32 ·
-//! batches`. Each batch is encoded as [`crate::record`] specifies, preceded by its receipts if it
-//! has any.
+//! batches`. Each batch is encoded as [`crate::record`] specifies. If a batch has deduplication
+//! receipts, which record the idempotency keys of its requests, they precede the batch.
 
 use crate::ids::{BrokerEpoch, LeaderEpoch, TopicId, TopicPartition};
 use crate::limits::{REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
@@ -33,9 +33,9 @@ pub enum ReplicateDecodeError {
     /// The request is truncated, or is followed by extra bytes.
     #[error("the request's length does not fit its contents: found {have} bytes, expected {want}")]
     Length {
-        /// Bytes left.
+        /// The number of bytes that were left in the request at this point.
         have: usize,
-        /// Bytes expected.
+        /// The number of bytes that the decoder expected at this point of the request.
         want: usize,
     },
     /// A batch is corrupt.
@@ -47,7 +47,7 @@ pub enum ReplicateDecodeError {
         #[source]
         source: BatchError,
     },
-    /// Batches are not contiguous from the item's start.
+    /// An item's batches do not begin at the item's start offset, or are not contiguous.
     #[error("the batches of item {item} are not contiguous")]
     Gap {
         /// Index of the item, from 0.

@@ -79,10 +79,13 @@ impl Clients {
             .expect("one small record is within the limits")
     }
 
-    /// Records the response to a publish and checks it against the committed log.
+    /// Records the response to a publish and checks it against the committed log. The check is
+    /// skipped if `excused` is true.
     ///
     /// # Errors
-    /// R1 or R3.
+    /// Fails if a record that was acknowledged with `acks=all` is not committed at its offset, or
+    /// if a rejected record is committed (R1). Records that are committed twice (R3) are detected
+    /// by the method `committed` instead.
     pub fn published(
         &mut self,
         ticket: Ticket,
@@ -117,12 +120,12 @@ impl Clients {
         }
     }
 
-    /// Records newly committed batches. Checks that no publish is committed twice, and that no
-    /// rejected publish is committed. An earlier copy below the log start offset `start` does not
-    /// count as a duplicate, because retention has deleted it.
+    /// Records newly committed batches, and checks the publishes in them.
     ///
     /// # Errors
-    /// R1 or R3.
+    /// Fails if a publish is committed twice or in the wrong partition (R3), or if a rejected
+    /// publish is committed (R1). An earlier copy below the log start offset `start` does not count
+    /// as a duplicate, because retention has deleted it.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
         for record in extended
             .batches
@@ -153,10 +156,12 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks at the end of a run that every acknowledged record is still where it was committed.
+    /// Checks at the end of a run that every record acknowledged with `acks=all` is still at its
+    /// offset. Partitions for which `excused` returns true are skipped. Returns the number of
+    /// publishes checked.
     ///
     /// # Errors
-    /// R1.
+    /// Fails if an acknowledged record was lost (R1).
     pub fn all_kept(
         &self,
         committed: impl Fn(TopicPartition, Offset) -> Option<u64>,

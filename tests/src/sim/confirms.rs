@@ -65,11 +65,11 @@ impl World {
         self.schedule(self.now, id, Happening::Replicas { process, input });
     }
 
-    /// Checks the response to a confirmation request.
+    /// Checks the response to a request that a broker confirm its leadership.
     ///
     /// # Errors
-    /// R1 if the broker confirms its leadership but lacks records that were committed before the
-    /// request.
+    /// Fails if the broker confirms its leadership but lacks records that were committed before the
+    /// request (R1).
     pub(crate) fn confirmed(&mut self, id: BrokerId, ticket: Ticket, leads: bool) -> Checked {
         self.confirms.answered[usize::from(leads)] += 1;
         let Some((partition, committed)) = self.confirms.open.remove(&ticket.0) else {

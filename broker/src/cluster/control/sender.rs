@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum factor by which the timeout grows while requests are slow.
+/// The maximum factor by which the timeout of a request to the peer grows while requests are slow.
 const TIMEOUT_GROWTH_MAX: u32 = 4;
 
 /// Sends one peer's messages in order. All waiting messages go into one request.

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, OnceCell};
 
-/// Number of entries that one transaction examines for deletion.
+/// The number of index entries that one transaction examines when it removes the entries of deleted
+/// records.
 const SWEEP_ENTRIES: u32 = 20_000;
 
 const SCHEMA: &str = "
@@ -43,7 +44,7 @@ PRAGMA temp_store=MEMORY; PRAGMA journal_size_limit=8388608; PRAGMA fullfsync=ON
 /// The hash that represents a key. At this length, collisions do not occur in practice.
 pub(super) type Hash = [u8; 16];
 
-/// A row of the table `log`.
+/// A row of the table `log`, which has one row for each replica whose keys are indexed.
 #[derive(Clone, Copy)]
 pub(super) struct SavedLog {
     pub(super) id: i64,
@@ -54,10 +55,11 @@ pub(super) struct SavedLog {
 
 type Slot = Arc<Mutex<Option<Connection>>>;
 
-/// The file, with one connection for the task that writes it and one for lookups.
+/// The key index file, with one connection for the task that writes it and one for lookups.
 pub(super) struct IndexFile {
     path: PathBuf,
-    /// A check value that differs for each volume, storage key and format.
+    /// A value that identifies the volume, storage key and file format that the index belongs to.
+    /// It is also stored in the file, so that a file written with different ones is detected.
     check: Hash,
     writer: Slot,
     reader: Slot,
@@ -68,8 +70,8 @@ pub(super) struct IndexFile {
 }
 
 impl IndexFile {
-    /// Opens the index file. Also returns the replica indexes that it contains, ordered by id. This
-    /// call blocks the thread on disk access.
+    /// Opens the index file. The file holds one index for each indexed replica. Also returns the
+    /// saved state of these indexes, ordered by id. This call blocks the thread on disk access.
     pub(super) fn open(path: PathBuf, check: Hash) -> (Self, Vec<SavedLog>) {
         let loaded = path.exists().then(|| load(&path, check));
         let is_broken = matches!(loaded, Some(Err(_)));
@@ -80,7 +82,9 @@ impl IndexFile {
             Some(Ok((writer, reader, logs))) => (Some(writer), Some(reader), logs),
             Some(Err(_)) | None => (None, None, Vec::new()),
         };
-        // If the file cannot be deleted now, the background task retries and reports the error.
+        // An index file that failed to load is deleted, so that it can be rebuilt. If the deletion
+        // fails, the file stays marked as broken. The background task then retries the deletion and
+        // reports the error.
         let is_broken = AtomicBool::new(is_broken && remove(&path, SQLITE_FILES).is_err());
         let [writer, reader] = [writer, reader].map(|connection| Arc::new(Mutex::new(connection)));
         (
@@ -175,7 +179,8 @@ impl IndexFile {
         .await
     }
 
-    /// Writes a log's row and some of its entries in one transaction.
+    /// Writes the row of one replica in the table `log`, together with the given index entries, in
+    /// one transaction.
     pub(super) async fn save(
         &self,
         log: SavedLog,
@@ -229,7 +234,7 @@ impl IndexFile {
         Ok(())
     }
 
-    /// Deletes a log with its entries.
+    /// Deletes the index of one replica's log: its row in the table `log`, and all its entries.
     pub(super) async fn remove(&self, id: i64) -> Result<(), StoreError> {
         // The removal takes several transactions. First set the log's replica id to -1, which no
         // replica has. If the broker restarts in the middle of the removal, the half-deleted index
@@ -241,7 +246,8 @@ impl IndexFile {
             .await
     }
 
-    /// Runs one transaction, if the file exists.
+    /// Runs `work` in one write transaction. If the index file does not exist, skips `work` and
+    /// returns `T::default()`.
     async fn write<T: Default + Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
@@ -280,7 +286,8 @@ impl IndexFile {
     }
 }
 
-/// Returns the write connection, the read connection, and the logs.
+/// Opens an existing index file. Returns the write connection, the read connection, and the rows of
+/// the table `log`, one for each indexed replica.
 fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, Vec<SavedLog>)> {
     let connect = |flags: OpenFlags| -> rusqlite::Result<Connection> {
         let connection =

@@ -31,7 +31,8 @@ pub(in crate::store) struct Rewriter {
 }
 
 impl Rewriter {
-    /// Returns whether `bytes` can be copied without using the disk space that commits need.
+    /// Returns whether the rewriter can write `bytes` more bytes and still leave the free disk
+    /// space that is reserved for commits.
     pub(super) fn has_space(&self, bytes: u64) -> bool {
         self.space.free_bytes() >= bytes.saturating_add(self.shared.tuning.spare_bytes())
     }

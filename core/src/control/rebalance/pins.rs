@@ -107,8 +107,9 @@ fn replace(
     change.ops = others;
 }
 
-/// Returns the operations that let rebalances move a topic's partitions again. Internal topics are
-/// accepted too, because a manual leader election can pin them.
+/// Returns the operations that unpin a topic's partitions, so that rebalances may move them again.
+/// `name` may be an internal topic, because a manual leader election can pin the partitions of
+/// those topics too.
 pub(in crate::control) fn release(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
     let (topic, of) = image
         .topic_by_name(name)

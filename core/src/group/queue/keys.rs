@@ -42,7 +42,8 @@ enum Claim {
 }
 
 impl Queue {
-    /// Adds a record that a scan found.
+    /// Adds a record that a scan of the log found. A record without a key is ready for delivery
+    /// immediately. A record with a key waits for the earlier records with that key.
     pub(super) fn offer(&mut self, offset: Offset, keyed: Option<Keyed>) {
         let Some(Keyed { key, published_ms }) = keyed else {
             self.free.insert(offset, None);
@@ -56,8 +57,9 @@ impl Queue {
         }
     }
 
-    /// Increments a key's count of open records. Called when a record becomes open, and when a scan
-    /// finds the key of a record that is already open.
+    /// Increments a key's count of open records, which are the records that are delivered but not
+    /// finished. Called when a record becomes open, and when a scan of the log finds the key of a
+    /// record that is already open.
     pub(super) fn occupy(&mut self, key: u64) {
         self.keys.entry(key).or_default().open += 1;
         self.touched.push(key);
@@ -72,7 +74,8 @@ impl Queue {
         Some(key)
     }
 
-    /// Unblocks the next record of a key after an open record has finished.
+    /// Unblocks the next record of a key. Called when a delivered record with that key has
+    /// finished.
     pub(super) fn release(&mut self, key: Option<u64>) {
         let Some((key, records)) = key.and_then(|key| Some((key, self.keys.get_mut(&key)?))) else {
             return;
@@ -81,7 +84,8 @@ impl Queue {
         self.promote(key);
     }
 
-    /// Returns the newest known record that is blocked by the open record at `offset`.
+    /// Returns the offset of the newest known record that waits for the record at `offset`, because
+    /// both have the same key. The record at `offset` must be open (delivered but not finished).
     pub(super) fn successor(&self, offset: Offset) -> Option<Offset> {
         let key = self.open.get(&offset)?.key?;
         self.keys.get(&key)?.held.back().map(|(offset, _)| *offset)

@@ -205,8 +205,8 @@ impl Run {
         );
     }
 
-    /// Checks V1 in an idle partition: once the faults stop, the replicas converge without a new
-    /// publish, leader epoch or registration.
+    /// Checks that an idle partition recovers after the faults stop (V1). The replicas must
+    /// converge without a new publish, leader epoch or registration.
     fn rest(&mut self) {
         let world = &mut self.world;
         (1..=3).for_each(|id| world.unfence(id));

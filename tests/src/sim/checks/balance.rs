@@ -8,7 +8,8 @@ use pubsub_core::invariants::Invariant;
 /// Checks a committed image against the one before it.
 ///
 /// # Errors
-/// B1 or B2.
+/// Fails if a rebalance started a move in an unhealthy cluster, or a move that lowers a partition's
+/// number of replicas (B1). Also fails if a replica is on a broker that is not registered (B2).
 pub(super) fn check(before: &Image, image: &Image) -> Checked {
     let is_whole = |entry: &PartitionEntry| {
         entry
@@ -43,10 +44,10 @@ pub(super) fn check(before: &Image, image: &Image) -> Checked {
         let Some(planned) = old.placement.planned() else {
             continue;
         };
-        // B1 applies only to moves that the rebalance starts, but a drain or an admin request may
-        // start a move to the same replicas. The rebalance leaves `balancing` unchanged and resets
-        // the partition's placement to the default, which distinguishes its moves from those
-        // others.
+        // The rule that moves start only in a healthy cluster (B1) applies only to moves that a
+        // rebalance starts. A drain or an admin request may start a move to the same replicas, so
+        // the two cases must be distinguished. Only a move by the rebalance both leaves
+        // `image.balancing` unchanged and resets the partition's placement to the default.
         let is_planned =
             image.balancing == before.balancing && entry.placement == Default::default();
         if is_planned
