@@ -1,4 +1,5 @@
-//! A NATS JetStream publisher. Each record is one message, and acknowledgements arrive at an inbox.
+//! A NATS JetStream publisher. Each record is published as one message. Acknowledgements arrive on
+//! the publisher's inbox, which is a NATS subject for replies.
 
 use super::wire::{Answer, Wire};
 use anyhow::{Context, bail};
@@ -22,7 +23,8 @@ impl Nats {
     }
 }
 
-/// Returns the handshake of a client that subscribes to `inbox.*`.
+/// Returns the NATS commands that open a connection and subscribe to all subjects that match
+/// `{inbox}.*`.
 pub(crate) fn hello(inbox: &str) -> String {
     format!(
         "CONNECT {{\"verbose\":false,\"pedantic\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {inbox}.* 1\r\n"

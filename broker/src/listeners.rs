@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 /// The listeners for everything other than peer brokers.
 pub(crate) struct Doors {
     clients: TcpListener,
-    /// The optional listener for scrapers and probes.
+    /// The optional listener for metrics scrapers and health probes.
     probes: Option<TcpListener>,
     /// The listeners for Kafka clients.
     pub(crate) kafka: kafka_ports::Ports,

@@ -34,7 +34,8 @@ use tokio_util::sync::CancellationToken;
 const READY_POLL: Duration = Duration::from_millis(100);
 /// Number of log lines that are shown when a process dies during startup.
 const LOG_TAIL_LINES: usize = 15;
-/// Number of bytes that are read from the end of the log to find those lines.
+/// Number of bytes that are read from the end of a process's log file to find its last
+/// `LOG_TAIL_LINES` lines.
 const LOG_TAIL_BYTES: usize = 64 << 10;
 /// Maximum number of child process events that wait to be printed.
 const EVENTS_MAX: usize = 64;
@@ -44,8 +45,8 @@ const KAFKA_PORT_BASE: u16 = 9091;
 /// systems use for outgoing connections. An outgoing connection therefore cannot take a broker's
 /// port while the broker restarts.
 const FREE_PORTS: Range<u16> = 20_000..32_000;
-/// With `--free-ports`, the difference between the base port for clients and the base port for
-/// elections, and between the latter and the base port for Kafka.
+/// The distance between the base ports that `--free-ports` chooses. The election base port is this
+/// much higher than the client base port, and the Kafka base port is this much higher again.
 const PORT_BASE_STEP: u16 = 10;
 const _: () = assert!(BROKERS_MAX < PORT_BASE_STEP as u32);
 /// Number of random bytes in a cluster secret.
@@ -145,7 +146,9 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     outcome
 }
 
-/// Returns the plan, and a lock on its ports that must be held while the cluster runs.
+/// Builds the plan, which is the local cluster's configuration, from the arguments. Also returns a
+/// UDP socket, if one was bound as a lock on the plan's ports. The caller must keep that socket
+/// open while the cluster runs.
 fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> {
     // Make the path absolute. A relative one would work for the child processes, but the printed
     // paths should be valid from any directory.
@@ -189,7 +192,8 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
     Ok((plan, claim))
 }
 
-/// Adds Kafka's standard ports to the plan, unless they are in use.
+/// Adds Kafka's standard ports to the plan, and returns a UDP socket that acts as a lock on the
+/// plan's ports. Returns `None` and leaves the plan unchanged if the ports are in use.
 fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
     let with_kafka = LocalPlan {
         kafka_port_base: Some(KAFKA_PORT_BASE),
@@ -201,7 +205,8 @@ fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
     Some(claim)
 }
 
-/// Moves all of the plan's ports to a random block that is not in use.
+/// Moves all of the plan's ports to a random block of unused ports. Returns a UDP socket that acts
+/// as a lock on that block.
 fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
     let mut blocks: Vec<u16> = FREE_PORTS
         .step_by(usize::from(3 * PORT_BASE_STEP))
@@ -434,8 +439,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates the demo topic. The request specifies no settings, so that an existing topic is left
-    /// unchanged.
+    /// Creates the demo topic. The request specifies no settings, so if the topic already exists,
+    /// its settings are left unchanged.
     async fn create_topic(&self, topic: &str) -> Result<(), Failure> {
         let failed =
             |what: String| Failure::local(format!("topic {topic} was not created: {what}"));

@@ -1,4 +1,5 @@
-//! The binary encoding of receipts, used between brokers and on disk.
+//! The binary encoding of deduplication receipts, which record that a publish with an idempotency
+//! key was appended. The encoding is used between brokers and on disk.
 //! `docs/internals/record-batch.md` specifies it.
 
 use super::{KeyHash, KeyUse, Layout, Receipt, Receipts};
@@ -46,8 +47,8 @@ pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
     }
 }
 
-/// Decodes receipts from the front of `bytes` and advances it. Returns `None` if they are truncated
-/// or malformed.
+/// Decodes receipts from the front of `bytes`, and advances `bytes` past them. Returns `None` if
+/// the receipts are truncated or malformed.
 pub fn take(bytes: &mut &[u8]) -> Option<Receipts> {
     let mut head = bytes.split_off(..HEAD_BYTES)?;
     let topic = TopicId(Uuid::from_u128(head.get_u128()));

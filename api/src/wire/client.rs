@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 /// Media type of a [`crate::record::Batch`].
 pub const BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch";
-/// The media type that a reader puts in `Accept` if it can also decode batches above
-/// [`crate::limits::BATCH_BYTES_MAX`].
+/// The media type for batches that may be larger than [`crate::limits::BATCH_BYTES_MAX`] bytes. A
+/// reader puts it in the `Accept` header if the reader can also decode such batches.
 pub const LARGE_BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch;large=true";
 /// Media type of newline-delimited JSON.
 pub const NDJSON: &str = "application/x-ndjson";
@@ -101,11 +101,12 @@ pub struct PublishMany<'a> {
     pub records: Vec<PublishRecord<'a>>,
 }
 
-/// Header of an idempotent producer's request: its id, a UUID.
+/// Request header: the id of an idempotent producer, as a UUID.
 pub const PRODUCER_ID_HEADER: &str = "producer-id";
-/// Header of an idempotent producer's request: its epoch, 0 to 65535.
+/// Request header: the epoch of an idempotent producer, from 0 to 65535.
 pub const PRODUCER_EPOCH_HEADER: &str = "producer-epoch";
-/// Header of an idempotent producer's request: the sequence of the first record, 0 to 4294967295.
+/// Request header: the sequence number of the first record in an idempotent producer's request,
+/// from 0 to 4294967295.
 pub const PRODUCER_SEQ_HEADER: &str = "producer-seq";
 
 /// Response to publishing one record.

@@ -53,7 +53,8 @@ pub struct DiscoveryMap {
     /// A random id that the discovery process generates at every start. When a broker sees a new
     /// id, the broker registers again.
     pub instance: Uuid,
-    /// Increases with every change within one `instance`.
+    /// The version of this map. It increases with every change, and is comparable only between maps
+    /// with the same `instance`.
     pub seq: u64,
     /// The registered brokers, sorted by id. A broker that is missing from this list may still
     /// exist. A receiver therefore merges the list into its own, and never removes entries.

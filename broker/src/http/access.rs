@@ -15,8 +15,8 @@ use axum::extract::Request;
 use http::{HeaderMap, Method, header};
 use pubsub_core::wire::error::ProblemCode;
 
-/// Returns a request's token. It comes from the `Authorization` header or, for pages that can't
-/// send headers, from the cookie that [`session`] sets.
+/// Returns a request's token. It comes from the `Authorization` header, or else from the cookie
+/// that [`session`] sets. Browsers need the cookie because their event streams can't send headers.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     if let Some((kind, token)) = header_text(headers, header::AUTHORIZATION).split_once(' ')
         && kind.eq_ignore_ascii_case("bearer")

@@ -63,7 +63,7 @@ impl Connection {
         self.0.draining.is_cancelled()
     }
 
-    /// Waits for [`Connection::drain`].
+    /// Waits until [`Connection::drain`] has been called.
     pub(super) async fn draining(&self) {
         self.0.draining.cancelled().await;
     }
@@ -74,7 +74,7 @@ impl Connection {
         self.0.closed.cancel();
     }
 
-    /// Waits for [`Connection::close`].
+    /// Waits until [`Connection::close`] has been called.
     pub(crate) async fn closed(&self) {
         self.0.closed.cancelled().await;
     }
@@ -98,7 +98,8 @@ impl Connection {
             .any(|held| Arc::ptr_eq(held, token))
     }
 
-    /// Returns whether the client received its last response promptly.
+    /// Returns whether the client received the whole of its last response within `PROMPT_MS`
+    /// milliseconds. If so, its next response has a higher priority for memory.
     pub(crate) fn is_prompt(&self) -> bool {
         self.0.is_prompt.load(Ordering::Relaxed)
     }

@@ -51,10 +51,11 @@ type Incomplete = (u64, Vec<Bytes>);
 pub(crate) struct OutOfTurn;
 
 impl Pieces {
-    /// Adds the next piece, and returns the body if it is now complete.
+    /// Adds the next piece of a message body, and returns the body if it is now complete.
     ///
     /// # Errors
-    /// [`OutOfTurn`]. The earlier pieces of the body are dropped.
+    /// Returns [`OutOfTurn`] if the piece arrived out of order. The earlier pieces of the body are
+    /// then dropped.
     pub(crate) fn take(&self, piece: Piece, bytes: Bytes) -> Result<Option<Bytes>, OutOfTurn> {
         let mut open = self.0.lock().expect("no holder of this lock panics");
         let mut pieces = match open.remove(&piece.from) {

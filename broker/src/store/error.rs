@@ -44,12 +44,14 @@ pub enum StoreError {
         /// A description of the conflict.
         detail: String,
     },
-    /// The disk remained full until the store's wait for free space timed out. This is fatal; none
-    /// of the write was applied.
+    /// The disk has no space for the write, and none of the write was applied. Optional work, such
+    /// as storing events, can be skipped or retried later. For a write of records, the writer first
+    /// waits for free space, and the error is fatal if that wait times out.
     #[error("the disk is full")]
     DiskFull,
-    /// The write would revoke an election promise (E2), so the state machine and the disk disagree.
-    /// This is fatal; nothing was written.
+    /// The write would revert the stored election state, for example by revoking this broker's
+    /// promise to reject lower controller epochs (E2). The state machine and the disk therefore
+    /// disagree. This is fatal; nothing was written.
     #[error("the write would revert election state: {detail}")]
     Regress {
         /// The state that would be reverted.
@@ -179,9 +181,9 @@ pub enum OpenError {
          out of the data directory so that this broker rejoins the cluster with no data"
     )]
     Torn {
-        /// `meta.sqlite`.
+        /// The path of `meta.sqlite`.
         meta: PathBuf,
-        /// `pubsub.sqlite`.
+        /// The path of `pubsub.sqlite`.
         records: PathBuf,
     },
     /// The volume's files are from different points in time, because one of them was replaced with
@@ -192,9 +194,10 @@ pub enum OpenError {
          files out of the data directory so that this broker rejoins the cluster with no data"
     )]
     OtherTimes {
-        /// `meta.sqlite`, or a segment.
+        /// The path of the file that does not match `pubsub.sqlite`. It is either `meta.sqlite` or
+        /// a segment.
         meta: PathBuf,
-        /// `pubsub.sqlite`.
+        /// The path of `pubsub.sqlite`.
         records: PathBuf,
     },
     /// This program was built with a version of SQLite that is known to lose data.

@@ -1,4 +1,5 @@
-//! Determining which storage keys the stored batches need.
+//! Reports how much stored data is encrypted with each storage key. Storage keys are the keys for
+//! encryption at rest.
 
 use super::catalog::{self, PLAINTEXT};
 use super::error::StoreError;

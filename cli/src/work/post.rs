@@ -33,7 +33,8 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// these bounds, the pause grows with the time since the endpoint began to fail.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The longest time for which a `Retry-After` header can pause the processing of other records.
+/// The longest pause that a failing endpoint can request with a `Retry-After` header. The pause
+/// also delays all other records.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The options of `pubsub work` for HTTP endpoints.
@@ -88,7 +89,7 @@ impl Endpoint {
         }))
     }
 
-    /// Returns the scheme, host and port.
+    /// Returns the scheme, host and port of the endpoint's URL.
     pub(super) fn origin(&self) -> String {
         self.url.origin().ascii_serialization()
     }

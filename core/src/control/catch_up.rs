@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// ready eventually, because other brokers may need its data.
 const STALL_MS_MAX: Mono = 600_000;
 
-/// The progress of the replicas that are not in sync.
+/// Tracks whether a newly started broker's out-of-sync replicas are still making progress.
 #[derive(Debug, Default)]
 pub struct CatchUp {
     log_ends: BTreeMap<TopicPartition, Offset>,
@@ -17,8 +17,9 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// Takes the log ends of the replicas that are not in sync, and returns whether to keep waiting
-    /// for them.
+    /// Returns whether this newly started broker should keep reporting itself as not ready.
+    /// `log_ends` has the log end of each of its replicas that is not in sync. The wait ends when
+    /// `log_ends` is empty, or has not changed for `STALL_MS_MAX`.
     pub fn waits(&mut self, now: Mono, log_ends: BTreeMap<TopicPartition, Offset>) -> bool {
         if log_ends != self.log_ends {
             self.log_ends = log_ends;

@@ -1,5 +1,8 @@
-//! Leader elections on request: a clean election of the preferred replica, or an unclean election
-//! of any live replica, which can lose records. A topic setting can also trigger unclean elections.
+//! Partition leader elections that an administrator requests. A clean election chooses an in-sync
+//! replica, by default the preferred one (the first in the replica list). An unclean election can
+//! choose any live replica, and can lose records.
+//!
+//! The topic setting `unclean_election` can also trigger unclean elections.
 
 use super::Refusal;
 use super::change::{Change, changed, conflict, invalid, lead, size};
@@ -62,9 +65,10 @@ pub(super) fn elect(
             ));
         }
     }
-    // The request changed nothing, because another broker still leads a partition. Return an error,
-    // because success would suggest that the requested broker is now the leader. This case occurs
-    // when the current leader has just failed and is not fenced yet.
+    // An unclean election never replaces a current leader. If it changed nothing because a broker
+    // other than the requested one still leads a partition, return an error. Success would suggest
+    // that the requested broker is now the leader. This case occurs when the current leader has
+    // just failed, and the controller has not yet fenced it (marked it as unavailable).
     if let Some((index, leader)) = led_by_other.filter(|_| ops.is_empty()) {
         return Err(conflict(format!(
             "broker {leader} still leads partition {index}, and an unclean election replaces no leader; if that \
@@ -74,7 +78,10 @@ pub(super) fn elect(
     Ok(Change { topic, ops })
 }
 
-/// Returns the in-sync replica that should replace the current leader.
+/// Returns the in-sync replica that should replace a partition's current leader. That is `broker`
+/// if given, or else the preferred replica (the first in the replica list). Returns `None` if that
+/// replica already leads, or if the preferred replica is not eligible. Fails if `broker` is not
+/// eligible.
 fn member(
     image: &Image,
     entry: &PartitionEntry,

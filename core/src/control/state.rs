@@ -29,7 +29,8 @@ pub(super) enum Role {
     Leading(Box<Leading>),
 }
 
-/// One election round.
+/// One round of ELECTION messages, which a broker sends to the voters before it becomes a candidate
+/// for controller. Holds the responses so far.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) until: Mono,
@@ -49,9 +50,9 @@ pub(super) struct Answer {
     pub(super) genesis: Option<Vec<BrokerId>>,
 }
 
-/// The state of the check whether a cluster already exists. An initial voter with an empty volume
-/// runs this check before it creates a cluster, by querying the brokers that are not initial
-/// voters.
+/// The state of a check for an existing cluster. An initial voter with an empty volume runs this
+/// check before it creates a new cluster. It queries the brokers that are not initial voters, to
+/// find out whether any of them already belongs to a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
     pub(super) responses: BTreeMap<BrokerId, Membership>,
@@ -65,7 +66,8 @@ pub(super) struct Bootstrap {
     pub(super) delay: Mono,
 }
 
-/// Whether a broker has reported that it belongs to a cluster.
+/// A broker's response to the question whether it already belongs to a cluster. `Pending` means
+/// that it has not responded yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Membership {
     Pending { since: Mono },
@@ -83,21 +85,23 @@ pub(super) struct Claim {
     /// voters.
     pub(super) founders: Option<BTreeMap<BrokerId, (StorageId, Start)>>,
     pub(super) grants: BTreeMap<BrokerId, StorageId>,
-    /// For each voter that has voted for this candidate, the position of the image that the voter
-    /// has accepted.
+    /// For each voter that has voted for this candidate, the position (controller epoch and
+    /// version) of the image that the voter has accepted.
     pub(super) accepted: BTreeMap<BrokerId, At>,
     pub(super) best: Option<Arc<Image>>,
-    /// The position of the newest image that any voter has reported. The candidate first waits for
-    /// a vote from a voter that has this image. After the time `resend`, any majority is enough.
+    /// The position (controller epoch and version) of the newest image that any voter has reported.
+    /// Until the time `resend`, the candidate waits for a vote from a voter that has this image.
+    /// After that time, votes from any majority of the voters are enough.
     pub(super) awaited: At,
 }
 
-/// The election's state.
+/// This broker's state in the controller election.
 #[derive(Debug)]
 pub(super) struct Election {
     pub(super) role: Role,
     pub(super) controller: Option<BrokerId>,
-    /// Whether the controller has refused a connection since its last HEARTBEAT.
+    /// Whether a connection attempt to the controller has been refused since this broker last
+    /// received a HEARTBEAT from the controller.
     pub(super) refused: bool,
     pub(super) lease: Mono,
     pub(super) poked: bool,
@@ -110,7 +114,9 @@ pub(super) struct Election {
     pub(super) last_probe: Option<(Mono, bool)>,
     /// Whether the last round of ELECTION messages timed out before every voter had responded.
     pub(super) probe_timed_out: bool,
-    /// When this broker's current campaign began.
+    /// When this broker began its current attempt to elect a controller. The attempt can span
+    /// several election rounds, and ends when the broker follows a controller or becomes the
+    /// controller.
     pub(super) began: Option<Mono>,
     pub(super) followed: Option<(BrokerId, ControllerEpoch)>,
     /// When this broker first found that a majority of the voters had no contact with a controller.
@@ -178,12 +184,17 @@ pub(super) struct Leading {
     /// Whether the controller must review its sessions and partitions again, because the image has
     /// changed or time has passed since the last review.
     pub(super) review: bool,
-    /// The inputs of the last partition scan that found nothing to change: the image's position,
-    /// the brokers to avoid, the lost brokers, and whether the cluster had settled.
+    /// The inputs of the last scan of all partitions, if that scan found nothing to change. The
+    /// scan is skipped while its inputs stay the same. They are:
+    ///
+    /// - The position (controller epoch and version) of the image.
+    /// - The brokers that are stopping or have a storage failure.
+    /// - The brokers that have been unresponsive for so long that they count as lost.
+    /// - Whether all voters are alive, or this controller has waited long enough for them.
     pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,
-    /// When this broker started leading in this epoch.
+    /// When this broker became the controller of this epoch.
     pub(super) since: Mono,
     /// `next_forget` is the time of the next check for tombstones of deleted topics that can be
     /// dropped. `obeyed` is the metadata version that every broker had applied at the last such
@@ -191,11 +202,12 @@ pub(super) struct Leading {
     pub(super) next_forget: Mono,
     pub(super) obeyed: Option<u64>,
     pub(super) history: VecDeque<PastChange>,
-    /// The last known position of each voter's accepted image.
+    /// For each voter, the position (controller epoch and version) of the newest image that the
+    /// voter is known to have accepted.
     pub(super) accepted: BTreeMap<BrokerId, At>,
 }
 
-/// One proposed image.
+/// An image that the controller has proposed to the voters, and that is not committed yet.
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) image: Arc<Image>,
@@ -256,29 +268,33 @@ impl Leading {
 /// starts every session timeout from the beginning.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// When the registered process was last known to be alive.
+    /// When the broker's registered process was last known to be alive.
     pub(super) last_ack: Mono,
     /// When any process with this broker id last responded. Unlike `last_ack`, this includes
     /// processes that are not registered, because a voter can vote before it is registered.
     pub(super) heard: Option<Mono>,
-    /// A responding process other than the registered one: its run id, and the times of its first
-    /// and latest responses.
+    /// Set if a process other than the registered one responds with this broker id, for example
+    /// after a restart. Holds that process's run id, and the times of its first and latest
+    /// responses.
     pub(super) newcomer: Option<(RunId, Mono, Mono)>,
     pub(super) applied: At,
     pub(super) can_lead: bool,
     pub(super) stopping: bool,
     pub(super) storage_ok: bool,
-    /// The feature level that the broker needs.
+    /// The feature level that the broker has requested, because it needs a feature of that level.
+    /// The controller raises the cluster's level once all brokers support the requested level.
     pub(super) needs_level: u16,
-    /// The time of the first refused connection since the last response.
+    /// When a connection attempt to the broker was first refused since the broker's last response.
     pub(super) first_refusal: Option<Mono>,
-    /// Whether connections were refused twice, which means that the process is gone.
+    /// Whether the broker's process is assumed to have exited, because two connection attempts at
+    /// least `Timing::refusals` apart were refused.
     pub(super) gone: bool,
-    /// The broker may be unfenced once it has applied the image at this position.
+    /// The position (controller epoch and version) of the image that the broker must apply before
+    /// the controller unfences it. A fenced broker is treated as unavailable.
     pub(super) must_apply: At,
     /// When this controller registered the current process, or 0 if an earlier controller did.
     pub(super) admitted: Mono,
-    /// Since when the broker has responded without interruption.
+    /// The start of the period in which the broker has responded without interruption.
     pub(super) since: Mono,
     /// When the broker was last seen fenced, stopping or unable to write.
     pub(super) unfit_at: Mono,

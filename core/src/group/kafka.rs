@@ -24,7 +24,7 @@ pub const CONSUMER: &str = "consumer";
 /// assignors balance the total number of partitions across topics.
 pub const RANGE: &str = "range";
 
-/// The default assignor of the consumer protocol.
+/// The default assignor of Kafka's new consumer protocol (KIP-848).
 pub const UNIFORM: &str = "uniform";
 
 /// A set of partitions, possibly of different topics.
@@ -112,7 +112,7 @@ pub struct Annotation {
 }
 
 impl Annotation {
-    /// Returns whether there is nothing to store.
+    /// Returns whether the annotation has neither metadata nor a leader epoch.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -156,14 +156,15 @@ pub struct Generation {
     pub protocol: String,
     /// The id of the group leader, the member that computes the assignment.
     pub leader: ConsumerId,
-    /// Whether the assignment already exists, so that the leader need not compute one.
+    /// Whether this generation already has an assignment, so that the group leader need not compute
+    /// one. This happens, for example, when a static member restarts and rejoins.
     pub is_assigned: bool,
     /// The id of every member, with the metadata that the member provided to the chosen assignor.
     /// Empty in the responses to all members except the group leader.
     pub members: Vec<(ConsumerId, Opaque)>,
 }
 
-/// What a member of the consumer protocol subscribes to.
+/// The topics that a member subscribes to, in Kafka's new consumer protocol (KIP-848).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     /// Topic names, including topics that do not exist.
@@ -172,7 +173,7 @@ pub struct Subscription {
     pub pattern: String,
 }
 
-/// A heartbeat of the consumer protocol.
+/// A heartbeat of Kafka's new consumer protocol (KIP-848).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The member's profile. An empty assignor means that the assignor is unchanged.
@@ -220,9 +221,11 @@ pub enum Operation {
     /// Removes a member, identified by its member id or its instance id. Works for members of any
     /// protocol.
     Leave(ConsumerId),
-    /// Returns the stored subscription of a member of the consumer protocol.
+    /// Returns the stored subscription of a member that uses Kafka's new consumer protocol
+    /// (KIP-848).
     Subscription(ConsumerId),
-    /// See [`Heartbeat`].
+    /// A heartbeat of Kafka's new consumer protocol (KIP-848). The [`Heartbeat`] joins the group,
+    /// renews the member's session, or leaves the group.
     ConsumerHeartbeat(Heartbeat),
     /// Deletes committed offsets, except in topics that the group is reading.
     DeleteOffsets(Partitions),
@@ -274,7 +277,8 @@ pub struct Summary {
     pub protocol: String,
     /// The rebalance state.
     pub state: State,
-    /// Whether a member uses the consumer protocol.
+    /// Whether any member uses Kafka's new consumer protocol (KIP-848) instead of the classic
+    /// protocol.
     pub has_subscribers: bool,
     /// Whether a member computes the assignment instead of the coordinator.
     pub members_assign: bool,
@@ -288,11 +292,12 @@ pub struct MemberDetails {
     /// The metadata that the member provided to the assignor, and the member's encoded assignment.
     /// Set only if the group's leader, rather than the coordinator, computes the assignment.
     pub opaque: Option<(Opaque, Opaque)>,
-    /// The topics that the member has joined, if the coordinator computes the assignment.
+    /// The topics for which the member has joined the group. Set only if the coordinator, rather
+    /// than the group leader, computes the assignment.
     pub topics: Vec<TopicId>,
     /// The member's target assignment.
     pub target: Partitions,
-    /// The member's epoch and subscription, if it uses the consumer protocol.
+    /// The member's epoch and subscription, if it uses Kafka's new consumer protocol (KIP-848).
     pub subscriber: Option<(i32, Subscription)>,
 }
 

@@ -48,7 +48,7 @@ pub struct Node {
     pub host: String,
     /// The advertised port.
     pub port: u16,
-    /// The broker's zone.
+    /// The broker's availability zone, which is reported as its Kafka rack.
     pub rack: Option<String>,
 }
 
@@ -235,7 +235,7 @@ pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produce
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
     pub code: Code,
-    /// Records below this offset may be read.
+    /// The high watermark. Only records below this offset may be read.
     pub high_watermark: u64,
     /// The offset of the oldest record.
     pub log_start: u64,
@@ -244,7 +244,7 @@ pub struct Fetched {
     /// The aborted transactions among the batches. `None` for a consumer that reads uncommitted
     /// records.
     pub aborted: Option<Vec<Aborted>>,
-    /// Whole batches.
+    /// The fetched record batches. Each batch is complete.
     pub batches: Vec<Bytes>,
 }
 
@@ -299,7 +299,7 @@ pub struct Listed {
     pub offset: Option<u64>,
     /// The timestamp of the record at that offset, if the search was by timestamp.
     pub timestamp_ms: Option<i64>,
-    /// The leader epoch at that offset, or −1 for none.
+    /// The leader epoch at `offset`, or −1 for none.
     pub leader_epoch: i32,
 }
 

@@ -34,11 +34,13 @@ pub(super) struct Leading {
     /// The `acks=leader` publishes, in log order. Each is acknowledged once the leader has synced
     /// its records to disk.
     pub(super) waiting_leader: VecDeque<Waiting>,
-    /// Queries that wait for a leadership confirmation, in order of arrival.
+    /// The responses that are held until the followers confirm that this broker is still the
+    /// leader, in order of arrival.
     pub(super) confirming: VecDeque<Confirming>,
 }
 
-/// A publish to acknowledge once the log is durable up to `end`.
+/// A publish that is waiting for its acknowledgement. It is acknowledged once all records below
+/// `end` are on disk, on the replicas that its `acks` setting requires.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) end: Offset,
@@ -90,7 +92,8 @@ pub(super) struct IsrRequest {
     /// the same `part_epoch`. The controller may still accept any one of these requests, so all
     /// these brokers may become ISR members.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
-    /// Whether the controller would reject the current request.
+    /// Whether the controller would reject this request, because a broker in `isr` has since
+    /// restarted or been fenced (marked as unavailable).
     pub(super) is_unusable: bool,
     pub(super) resend_at: Mono,
 }
@@ -99,9 +102,10 @@ pub(super) struct IsrRequest {
 #[derive(Clone, Copy)]
 pub(super) struct Criteria<'a> {
     pub(super) steady: u64,
-    /// A member that has lagged for this long is removed.
+    /// An ISR member that has lagged behind the leader for this many milliseconds is removed from
+    /// the ISR.
     pub(super) lag_ms_max: u64,
-    /// A follower can join only if it has responded since this time.
+    /// A follower can join the ISR only if it has responded since this time.
     pub(super) heard_since: Mono,
     /// Brokers that are far slower than their peers. They would delay every commit, so they are
     /// removed from the ISR unless too few members would remain.
@@ -113,7 +117,8 @@ pub(super) struct Criteria<'a> {
 pub(super) struct Progress {
     /// The broker epoch of the follower's process. `matched` is valid only for that process.
     pub(super) registration: Option<BrokerEpoch>,
-    /// Whether the image shows the follower as fenced.
+    /// Whether the image shows the follower as fenced, which means that the controller treats it as
+    /// unavailable.
     pub(super) fenced: bool,
     /// Whether the follower may be added to the ISR.
     pub(super) active: bool,
@@ -252,7 +257,7 @@ impl Progress {
     }
 }
 
-/// A broker's process, as the image shows it.
+/// The broker epoch and state of a broker's registered process, copied from the image.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Registration {
     pub(super) broker_epoch: BrokerEpoch,
@@ -314,9 +319,10 @@ impl Leading {
             self.min_isr.max(1)
         };
 
-        // Wait until this leader's disk records that its log is verified in the current epoch (R7).
-        // Advancing the high watermark commits records from earlier epochs, and a log comparison
-        // after a restart must know in which epoch that happened.
+        // Advancing the high watermark also commits records from earlier leader epochs. After a
+        // restart, replicas compare their logs to choose a leader, and that comparison must know in
+        // which epoch those records were committed. So do not advance until this leader has stored
+        // on disk that its log is verified in the current epoch (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if isr_size < needed || is_verifying {
             return log.high_watermark;
@@ -496,8 +502,9 @@ impl Leading {
             commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
         });
 
-        // A request that adds members is rejected if it also lists a fenced member. So when adding
-        // members, remove the fenced ones, provided that at least `min_isr` members remain.
+        // The controller rejects a request that adds ISR members if the request also lists a fenced
+        // (unavailable) member. So when adding members, remove the fenced ones, provided that at
+        // least `min_isr` members remain.
         let fenced = self
             .followers
             .iter()
@@ -580,7 +587,8 @@ impl Leading {
         lags.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns the offset below which every follower is known to hold the log.
+    /// Returns the offset below which every follower is known to have all records. Returns `None`
+    /// if the progress of any follower is unknown.
     pub(super) fn held_by_all(&self) -> Option<Offset> {
         let mut least = Offset::MAX;
         for progress in self.followers.values() {

@@ -8,13 +8,15 @@ use std::collections::BTreeSet;
 /// current deadline, and ignores the timer if it fires for an outdated deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// Send a request over each idle link.
+    /// Send a keep-alive request over each idle link to a follower.
     KeepAlive,
-    /// Check whether the image shows the newer leader that a follower reported.
+    /// A follower has reported a newer leader epoch. Check whether this broker's image now shows
+    /// that epoch too.
     Replaced,
     /// Send a partition's records again to a follower that could not accept them.
     Retry(BrokerId, TopicPartition),
-    /// A link's backoff, or a pause of its throttle, ends.
+    /// Resume sending over the link to this follower. The link was paused by a backoff after a
+    /// failed request, or by the throttle on catch-up traffic.
     Link(BrokerId),
     /// Check whether lagging followers must leave the ISR.
     Lag,

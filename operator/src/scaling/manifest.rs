@@ -15,7 +15,8 @@ pub(super) const INSTALLER: &str = "helm";
 /// restart all brokers.
 pub(super) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
-/// The contents of the chart's ConfigMap.
+/// The desired StatefulSet and broker counts, which the Helm chart passes to the operator in a
+/// ConfigMap.
 #[derive(Clone, Debug)]
 pub(super) struct Manifest {
     pub(super) wanted: Wanted,
@@ -68,7 +69,9 @@ impl Manifest {
         terms.collect::<Vec<_>>().join(",")
     }
 
-    /// Returns a new StatefulSet.
+    /// Returns the JSON for a new StatefulSet, built from the manifest with the given number of
+    /// replicas. If `restarted_at` is given, it becomes the pod template's `RESTARTED_AT`
+    /// annotation.
     pub(super) fn create(&self, replicas: u32, restarted_at: Option<&str>) -> Value {
         let mut object = self.object.clone();
         object["spec"]["replicas"] = json!(replicas);
@@ -122,7 +125,8 @@ fn claim_template(statefulset: &Value) -> &Value {
     &statefulset["spec"]["volumeClaimTemplates"][0]
 }
 
-/// Reads a number of pods.
+/// Parses a JSON value as a number of pods. Returns `None` unless the value is an integer that fits
+/// in a `u32`.
 pub(super) fn count(value: &Value) -> Option<u32> {
     value.as_u64().and_then(|count| u32::try_from(count).ok())
 }
@@ -161,7 +165,8 @@ pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     Some(others)
 }
 
-/// Adds one set of fields to another.
+/// Merges `more` into `fields`, recursively. Both are sets of field names in the `fieldsV1` format
+/// of Kubernetes' `managedFields`.
 fn unite(fields: &mut Value, more: &Value) {
     let (Some(fields), Some(more)) = (fields.as_object_mut(), more.as_object()) else {
         return;

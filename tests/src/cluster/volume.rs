@@ -121,7 +121,7 @@ impl Volume {
     /// Fills the volume until only `left` bytes are free.
     ///
     /// # Errors
-    /// Fails if less than that is already free.
+    /// Fails if the volume has fewer than `left` free bytes to begin with.
     pub fn fill(&self, left: u64) -> anyhow::Result<()> {
         let free = rustix::fs::statvfs(&self.at).context("ask for the room left")?;
         let bytes = (free.f_bavail * free.f_frsize)

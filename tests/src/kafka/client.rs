@@ -104,7 +104,8 @@ impl Client {
         Ok(response)
     }
 
-    /// Looks up the current broker for `target` by querying one of the known brokers.
+    /// Returns the address of the broker that is currently the leader or coordinator that `target`
+    /// names. Queries one of the known brokers to find it.
     pub async fn find(&mut self, target: Target<'_>) -> anyhow::Result<SocketAddr> {
         let (key, key_type) = match target {
             Target::Broker(address) => return Ok(address),
@@ -316,7 +317,8 @@ fn committed(
     Ok((all, end))
 }
 
-/// Writes a list of one topic with one partition.
+/// Writes the topic list of a Kafka request, with one topic that has one partition. `write` writes
+/// the partition's fields.
 pub fn one_partition<'a>(
     to: &'a mut Writer,
     topic: &str,

@@ -14,7 +14,7 @@ use pubsub_core::partition::{
 use pubsub_core::record::Batch;
 use std::collections::{BTreeMap, VecDeque};
 
-/// One replica's log as bytes on a disk.
+/// One replica's log as it is stored on the simulated disk.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     /// The highest leader epoch that the replica has adopted.
@@ -177,10 +177,11 @@ impl Disk {
         }
     }
 
-    /// Queues a write.
+    /// Queues a write until the next sync.
     ///
     /// # Errors
-    /// As [`Log::apply`].
+    /// Fails if [`Log::apply`] rejects the write, because it would split a batch, leave a gap or
+    /// set a wrong log end.
     pub fn write(&mut self, id: WriteId, writes: Vec<ReplicaWrite>) -> Result<(), String> {
         apply(&mut self.written, &writes)?;
         self.queue.push_back((id, writes));
@@ -195,7 +196,8 @@ impl Disk {
         Some(id)
     }
 
-    /// Discards all but the first `kept` queued writes.
+    /// Simulates a crash. The first `kept` queued writes reach the disk, and all later writes are
+    /// lost.
     pub fn crash(&mut self, kept: u64) {
         for _ in 0..kept {
             self.sync_one();

@@ -75,10 +75,11 @@ impl Clock {
 
 /// A running process.
 pub struct Process {
-    /// A number that is unique among the processes of the run. It identifies this process in
-    /// events.
+    /// A number that is unique among all processes of one simulation run. Simulator events use it
+    /// to identify this process.
     pub serial: u64,
-    /// The id by which the process identifies itself.
+    /// The id that the process generates at startup and reports to other brokers. It distinguishes
+    /// the process from earlier processes of the same broker.
     pub run_id: RunId,
     pub control: Control,
     pub replicas: Replicas,
@@ -88,17 +89,17 @@ pub struct Process {
     /// The start time of the process's current disk probe. If no probe is running, the start time
     /// of the next probe.
     pub probe_at: u64,
-    /// Whether it refuses new client connections.
+    /// Whether this process refuses new client connections.
     pub at_connection_limit: bool,
     /// The inputs that have arrived while the process's control plane waits for a slow write.
     /// `None` if the control plane is not waiting.
     pub backlog: Option<Vec<control::Input>>,
     pub clock: Clock,
-    /// The epoch and version of the image that it has applied.
+    /// The epoch and version of the image that this process has applied.
     pub applied: At,
-    /// When its control plane's next tick is scheduled.
+    /// When the next tick of this process's `control` state machine is scheduled.
     pub control_tick: Option<u64>,
-    /// When its replicas' next tick is scheduled.
+    /// When the next tick of this process's `replicas` state machine is scheduled.
     pub replicas_tick: Option<u64>,
     /// The arrival time of the latest message from one of this process's state machines to another.
     /// A later message is never scheduled before this time, so the messages arrive in order.
@@ -110,9 +111,9 @@ pub struct Process {
     /// is the sending broker, the serial number of the sender's process, and the sender's id for
     /// the request.
     pub asked: BTreeMap<RequestId, (BrokerId, u64, u64)>,
-    /// The replica views that it exposes to readers.
+    /// The state of each replica that this process exposes to readers.
     pub views: BTreeMap<TopicPartition, ReplicaView>,
-    /// The groups that it coordinates.
+    /// The groups that this process coordinates.
     pub groups: Option<Coordinated>,
     /// The broker epoch from this process's most recently observed registration.
     pub broker_epoch: BrokerEpoch,
@@ -121,19 +122,19 @@ pub struct Process {
 /// One broker.
 pub struct Node {
     pub id: BrokerId,
-    /// Its volume.
+    /// The broker's volume.
     pub disk: Disk,
-    /// Its process, while it is up.
+    /// The broker's process, or `None` while the broker is down.
     pub process: Option<Process>,
     /// No event reaches the process before this time.
     pub paused_until: u64,
     /// The drift of the broker's clock, in milliseconds per second.
     pub drift: i64,
-    /// The range of feature levels that its release supports.
+    /// The lowest and highest feature levels that the broker's release supports.
     pub versions: (u16, u16),
-    /// Whether its process was asked to shut down.
+    /// Whether the broker's process was asked to shut down.
     pub stopping: bool,
-    /// An earlier snapshot of its volume.
+    /// An earlier snapshot of the broker's volume.
     pub copy: Option<Disk>,
     /// Whether the broker's volume was restored from the snapshot in `copy`, and the broker has not
     /// registered with the controller since then.
@@ -144,12 +145,12 @@ pub struct Node {
     /// How long it takes the broker to sync its election state or to probe its disk, in
     /// milliseconds.
     pub sync_ms: u64,
-    /// Whether its disk has silently lost synced records.
+    /// Whether the broker's disk has silently lost synced records.
     pub has_lost_writes: bool,
 }
 
 impl Node {
-    /// Returns whether its process is up and has this serial number.
+    /// Returns whether the broker has a running process with this serial number.
     pub fn runs(&self, serial: u64) -> bool {
         self.process
             .as_ref()

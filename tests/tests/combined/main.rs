@@ -1,5 +1,7 @@
-//! Tests that combine features, on real clusters and through both protocols: the model test and the
-//! authorization matrix.
+//! Tests that combine features on real clusters, through both the HTTP and Kafka protocols.
+//!
+//! The model test runs random operations against a cluster and an in-memory model, and compares the
+//! results. The authorization matrix tests every operation with different grants.
 
 #![allow(clippy::unwrap_used)]
 

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 const DEFINITION: &str = "crd/topics.pubsub.dev";
 
-/// Starts an API server whose CRDs can be deleted, and one broker.
+/// Starts one broker, and a Kubernetes API server that no other test uses. The test can therefore
+/// delete the server's CRDs.
 async fn start() -> (&'static ApiServer, Cluster) {
     let settings = Settings {
         brokers: 1,

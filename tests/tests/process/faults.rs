@@ -28,7 +28,8 @@ fn assert_pause(fault: &str, pause: Duration) {
     );
 }
 
-/// Runs eight publishers and two readers through a kill and a restart of one broker.
+/// Kills and restarts one broker while eight publishers and two readers run. Checks that no
+/// acknowledged record is lost, and that acknowledgements do not pause for too long.
 async fn kill_under_load(
     cluster: &Arc<Cluster>,
     fault: &str,

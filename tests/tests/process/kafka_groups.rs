@@ -277,8 +277,8 @@ async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
     assert_eq!(member.sync(&name, &[]).await, [0, 1]);
 }
 
-/// Sends a heartbeat of the consumer protocol, and returns the member's epoch and partitions.
-/// `pattern` is the topic subscription, which is sent only when joining.
+/// Sends a heartbeat of Kafka's new consumer protocol (KIP-848), and returns the member's epoch and
+/// partitions. `pattern` is the topic subscription, which is sent only when joining.
 async fn heartbeat(
     kafka: &mut Connection,
     (group, epoch): (&str, i32),

@@ -80,7 +80,7 @@ pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<
 struct Follower {
     app: App,
     cx: Context,
-    /// The position after which the stream continues.
+    /// The position in this broker's event log after which the stream continues.
     after: GoOn,
     kept: watch::Receiver<u64>,
     /// The chunk to send before any event.

@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 impl Service {
-    /// Sends a heartbeat. `changed` indicates whether the heartbeat includes the subscription's
-    /// topic names and its pattern, respectively.
+    /// Sends a member's heartbeat to the group's coordinator. A heartbeat may omit the parts of the
+    /// subscription that have not changed. `changed.0` is whether it includes the topic names, and
+    /// `changed.1` is whether it includes the pattern.
     pub(crate) async fn consumer_heartbeat(
         &self,
         cx: &Context,
@@ -50,8 +51,9 @@ impl Service {
         .await
     }
 
-    /// Resolves a subscription to topics. A topic listed by name requires a grant. A pattern
-    /// matches only topics that the member may read.
+    /// Returns the id and partition count of each topic in a subscription. The member must be
+    /// authorized for every topic that it lists by name. A pattern matches only topics that the
+    /// member may read.
     fn resolve_subscription(
         &self,
         cx: &Context,

@@ -59,8 +59,8 @@ impl Copies {
             .map(|state| (state.hard.clone(), state.counted))
     }
 
-    /// Returns both files. A file that is corrupt or belongs to another volume is first replaced by
-    /// an empty one.
+    /// Returns the two files that hold the election state: `meta.sqlite` and `meta-copy.sqlite`. A
+    /// file that is corrupt or belongs to another volume is first replaced by an empty one.
     pub(super) fn into_files(
         self,
         paths: &Paths,
@@ -99,8 +99,9 @@ impl Copies {
         Ok(files)
     }
 
-    /// Writes the newer state to `meta.sqlite`, converts that file to schema 4, and deletes the
-    /// second copy.
+    /// Converts the election state to the format of earlier releases, which keep only one copy of
+    /// it. Writes the newer of the two stored states to `meta.sqlite`, deletes `meta-copy.sqlite`,
+    /// and converts `meta.sqlite` to schema version 4.
     pub(in crate::store) fn downgrade(self, paths: &Paths) -> Result<(), OpenError> {
         let torn = || OpenError::Torn {
             meta: paths.meta.clone(),

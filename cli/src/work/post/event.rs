@@ -24,18 +24,18 @@ const HEADER_BYTES_MAX: usize = 64 << 10;
 /// values. Non-ASCII bytes are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
-/// The content of a request.
+/// The delivery id, headers and body of the HTTP request for one record.
 #[derive(Debug)]
 pub(super) struct Event {
-    /// Identifies the record, and is the same in every attempt. Standard Webhooks requires that it
-    /// contain no dot.
+    /// The id that identifies the record to the endpoint. It is the same in every delivery attempt.
+    /// The Standard Webhooks specification requires that the id contain no dot.
     pub(super) delivery_id: String,
     pub(super) headers: Vec<(String, String)>,
     pub(super) body: Vec<u8>,
 }
 
 impl Event {
-    /// Converts a record.
+    /// Converts a record to the headers and body of an HTTP request.
     ///
     /// # Errors
     /// Returns the failure reason if the record's key and headers do not fit into HTTP headers.
@@ -220,7 +220,7 @@ fn is_document(text: &[u8]) -> bool {
         && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 
-/// Returns the headers that describe the record and the attempt.
+/// Returns the `pubsub-*` HTTP headers, which describe the record and the delivery attempt.
 fn metadata(topic: &str, group: &str, taken: &TakenRecord) -> Vec<(&'static str, String)> {
     let record = &taken.record;
     let mut headers = vec![

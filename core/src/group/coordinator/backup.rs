@@ -11,7 +11,9 @@ use crate::group::{GroupError, Reader};
 use crate::ids::{TopicId, TopicPartition};
 
 impl Groups {
-    /// Returns the progress of every reader. Skips topics for which `name_of` returns `None`.
+    /// Returns the committed offsets and work queue state of every reader (a group, or a consumer
+    /// without a group), for a backup. The result also lists which dead letters were redriven.
+    /// Skips topics for which `name_of` returns `None`.
     pub fn export(&self, now: Mono, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (Position(reader, topic, partition), finished) in self.positions.iter() {
@@ -62,8 +64,8 @@ impl Groups {
         self.import_progress(now, topic, saved).map(Ok)
     }
 
-    /// Advances a reader to the progress in a backup. It never moves a reader back, so a repeated
-    /// import changes nothing.
+    /// Advances a reader (a group, or a consumer without a group) to the progress that a backup
+    /// recorded for it. A reader is never moved back, so a repeated import changes nothing.
     fn import_progress(
         &mut self,
         now: Mono,
@@ -135,8 +137,8 @@ mod tests {
         progress
     }
 
-    /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
-    /// log, and the length of that log.
+    /// Imports the backup entries into one coordinator, and replays that coordinator's log into a
+    /// second one. Returns the second coordinator's export, and the length of the log.
     fn imported(all: &[Progress]) -> (Vec<Progress>, usize) {
         let mut groups = Groups::new();
         let mut replayed = Groups::new();

@@ -13,7 +13,8 @@ fn standing(partition: u32, committed: i64) -> Readable {
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(0x1234_0000_abcd));
 
-/// Returns the offsets in an event id of the test topic.
+/// Parses the id of a server-sent event. Returns the last offset that the client has received from
+/// each partition of the test topic.
 fn places(id: &str) -> BTreeMap<u32, i64> {
     EventId::parse(id).unwrap_or_default().places_in(TOPIC, 9)
 }
@@ -24,7 +25,8 @@ fn id(stream: &Stream) -> String {
     id
 }
 
-/// Returns a stream that joined partition 0 in epoch 1, with the given committed offset.
+/// Returns a stream that has joined its group in epoch 1 and was assigned partition 0. `committed`
+/// is the group's committed offset, and `resumed` is the event id from which the client resumes.
 fn joined(commits: Commits, resumed: &str, committed: Readable) -> Stream {
     let mut stream = Stream::new(TOPIC, 9, commits, places(resumed));
     assert_eq!(stream.held(), None, "the first time it begins anew");

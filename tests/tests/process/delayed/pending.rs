@@ -22,7 +22,8 @@ static CLUSTER: Shared = Shared::new(Settings::default);
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Publishes records to be delivered at `due_ms`, and returns their id.
+/// Publishes a batch of records to be delivered at `due_ms`, and returns the id of the delayed
+/// batch.
 async fn publish_at(topic: &Topic, via: u32, due_ms: i64, content: Content) -> String {
     let response = topic
         .post(via, &format!("?deliver_at_ms={due_ms}"), content)

@@ -15,7 +15,8 @@ use tokio::net::TcpStream;
 
 /// The request timeout. It is longer than the wait time of any recorded request.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The storage key and the backup key of the fixtures: the bytes 0 to 31.
+/// The key with which the fixtures' volumes and backups are encrypted. It is the Base64 encoding of
+/// the 32 bytes with the values 0 to 31.
 pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 pub(super) fn fixture(path: &str) -> PathBuf {

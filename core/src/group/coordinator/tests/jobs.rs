@@ -142,8 +142,9 @@ impl Site {
             [usize::try_from(receipt.offset).unwrap()]
     }
 
-    /// Simulates a partition leader's response to a peek, reading at most five records. Returns
-    /// `None` if the partition is offline or the topic id is out of date.
+    /// Simulates a partition leader's response to a peek, which is the coordinator's request to
+    /// scan a partition's next records. Reads at most five records. Returns `None` if the partition
+    /// is offline or the topic id is out of date.
     fn peek(&self, peek: &Peek) -> Option<Found> {
         if self.offline == Some(peek.place.partition) || peek.place.topic != self.topic {
             return None;
