@@ -27,8 +27,8 @@ impl Admin {
     /// Creates a tenant, or replaces the tenant with that name.
     ///
     /// # Errors
-    /// `CONFLICT` if the prefix conflicts with other tenants or existing topics; otherwise see
-    /// [`CallError`].
+    /// `CONFLICT` if the tenant's prefix (the start of its topic and group names) conflicts with
+    /// other tenants or existing topics; otherwise see [`CallError`].
     pub async fn set_tenant(
         &self,
         name: &str,

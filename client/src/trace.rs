@@ -23,8 +23,9 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Returns `None` if `traceparent` is invalid. A `tracestate` that is empty, longer than 512
-    /// bytes or not printable ASCII is dropped.
+    /// Creates a context from the values of the two headers. Returns `None` if `traceparent` is
+    /// invalid. A `tracestate` that is empty, longer than 512 bytes or not printable ASCII is
+    /// dropped.
     pub fn new(traceparent: &str, tracestate: Option<&str>) -> Option<Self> {
         let is_usable = |state: &&str| {
             (1..=TRACE_HEADER_BYTES_MAX).contains(&state.len())

@@ -39,7 +39,8 @@ pub enum Request {
     ListOffset(TopicPartition, Start),
     /// Returns the receiver's [`crate::wire::admin::TopicDescription`] of a topic.
     Describe(TopicName),
-    /// Returns the receiver's load.
+    /// Returns the receiver's load statistics: its uptime, the numbers of records published and
+    /// read, its disk usage, and the lag of groups that it coordinates.
     Load,
     /// Requests metadata changes from the controller. Returns one `Result` of [`Applied`] for each
     /// change, in the same order.
@@ -56,25 +57,29 @@ pub enum Request {
     /// Reads stored batches starting at an offset. Returns an [`ExportHead`], with the batches as
     /// the body.
     ExportRecords(TopicPartition, Offset),
-    /// Appends the exported batches in the body. Returns the new log end.
+    /// Restores batches from a backup by appending them to a partition. The request body holds the
+    /// batches. Returns the new log end.
     ImportRecords {
         /// A partition that the receiver leads.
         partition: TopicPartition,
         /// The offset at which the log must end before the import.
         from: Offset,
-        /// The log end after the import, if it is not the end of the last batch.
+        /// The log end after the import, or `None` for the end of the last batch. Offsets between
+        /// the last batch and this end are left without records.
         end: Option<Offset>,
     },
-    /// Returns the [`crate::backup::ProgressPage`] at a cursor.
+    /// Exports the progress of groups and consumers for a backup. Returns the
+    /// [`crate::backup::ProgressPage`] that starts at the given pagination cursor.
     ExportProgress(u64),
-    /// Returns the [`crate::backup::DelayedPage`] at a cursor.
+    /// Exports pending delayed records for a backup. Returns the [`crate::backup::DelayedPage`]
+    /// that starts at the given pagination cursor.
     ExportDelayed(u64),
     /// Lists, reads or cancels a topic's delayed records. The receiver must lead the given
     /// partition of the internal topic that stores them, and must support
     /// `Feature::DelayCancellation`.
     Delayed(TopicPartition, TopicId, DelayedQuery),
-    /// Deletes the oldest records of a partition, and returns its low watermark. Needs
-    /// `Feature::Purge`.
+    /// Deletes the oldest records of a partition, and returns the partition's low watermark (its
+    /// first retained offset). Needs `Feature::Purge`.
     Purge {
         /// A partition that the receiver leads.
         partition: TopicPartition,
@@ -89,10 +94,11 @@ pub enum Request {
     /// Searches the given range of committed offsets in the receiver's replica for a record by
     /// timestamp. Returns an optional [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
-    /// Searches partitions for the key in the body. Returns the newest [`crate::lookup::Located`]
-    /// among them, if there is one. Needs `Feature::KeyLookup`.
+    /// Searches partitions for the newest record with a key. The request body holds the key.
+    /// Returns the record's position as a [`crate::lookup::Located`], if there is such a record.
+    /// Needs `Feature::KeyLookup`.
     LookUp {
-        /// A compacted topic.
+        /// The topic to search, which is a compacted topic.
         topic: TopicId,
         /// The topic's partition count as known to the sender.
         partition_count: u32,
@@ -102,12 +108,13 @@ pub enum Request {
     /// Reads a record that [`Request::LookUp`] found. The response has no return value in its
     /// header. Its body is an uncompressed batch that contains the record.
     ReadRecord(TopicPartition, Offset),
-    /// Returns the approximate size in bytes of these offset ranges in the receiver's replicas.
-    /// Counting may stop at the given number of bytes.
+    /// Returns the approximate total size in bytes of the given offset ranges in the receiver's
+    /// replicas. The second field is a number of bytes at which the receiver may stop counting.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
-    /// Waits until the receiver has applied the given image, then searches its in-sync replicas for
-    /// an idempotency key. Returns an optional [`crate::dedup::KeyUse`] and the position of the
-    /// receiver's image. Needs `Feature::Deduplication`.
+    /// Searches the receiver's in-sync replicas for an idempotency key. The receiver first waits
+    /// until it has applied the given version of the cluster metadata. Returns an optional
+    /// [`crate::dedup::KeyUse`], and the version of the receiver's metadata. Needs
+    /// `Feature::Deduplication`.
     FindKey(KeyHash, At),
     /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
     ListEpochs(TopicPartition),
@@ -150,12 +157,13 @@ pub struct Fetch {
     /// How long to wait, in milliseconds, until one of the partitions has a record to read or gets
     /// a new leader. Applies only if `bytes_max` is 0, which requests only watermarks.
     pub wait_ms: u64,
-    /// Whether the read must include all writes that the leader has acknowledged. If so, a follower
-    /// that would read to the end of its replica first catches up with those writes.
+    /// Whether the read must include all writes that the leader has acknowledged. A follower may be
+    /// behind the leader. If this flag is set and the read would reach the end of the follower's
+    /// replica, the follower first catches up with those writes.
     pub newest: bool,
     /// Whether the reader needs batches exactly as they are stored. Such a reader also handles
-    /// out-of-range offsets itself. A follower then serves only offsets that it knows to be
-    /// committed.
+    /// out-of-range offsets itself. If this flag is set, a follower serves only offsets that it
+    /// knows to be committed.
     pub exact: bool,
     /// The isolation level, which applies only if `exact` is set. Without `exact`, the reader gets
     /// only non-transactional records and records of committed transactions.
@@ -164,7 +172,7 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Returns the end of the offsets that this fetch may read from a replica.
+    /// Returns the offset up to which this fetch may read from a replica (exclusive).
     pub fn readable_end(&self, view: &ReplicaView) -> Offset {
         match self.exact {
             true => self.isolation.end(view.high_watermark, view.last_stable()),
@@ -173,13 +181,13 @@ impl Fetch {
     }
 }
 
-/// Where a [`Fetch`] reads one partition.
+/// One partition that a [`Fetch`] reads, with the start offset and a size limit.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FetchPartition {
     pub partition: TopicPartition,
     /// The first offset wanted.
     pub from: Offset,
-    /// Approximate maximum size for this partition.
+    /// The approximate maximum number of bytes to read from this partition.
     pub bytes_max: usize,
 }
 
@@ -189,8 +197,8 @@ pub type FetchedPartition = (usize, Result<PageHead, Box<Problem>>);
 /// The state of the replica that served a partition of a [`Fetch`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PageHead {
-    /// The requested offset, or a later offset if the offsets in between hold no records for this
-    /// reader.
+    /// The offset at which the read started. This is the requested offset, or a later one if the
+    /// offsets in between hold no records for this reader.
     pub from: Offset,
     /// The first retained offset.
     pub log_start: Offset,
@@ -200,7 +208,7 @@ pub struct PageHead {
     pub log_end: Offset,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The length of this partition's batches in the body.
+    /// The length in bytes of this partition's batches in the response body.
     pub bytes: usize,
     /// The offset up to which this fetch may read; see [`Fetch::readable_end`]. `None` if that
     /// offset equals the high watermark.
@@ -259,10 +267,12 @@ pub enum Change {
     /// Changes a topic.
     Topic {
         name: TopicName,
-        /// The change is applied only if the topic has this owner or no owner.
+        /// The UID of the owner that requests the change. If it is set, the change is applied only
+        /// if the topic has this owner or no owner.
         owner_uid: Option<String>,
         change: Box<TopicChange>,
-        /// Additional settings that `change` has no field for.
+        /// Topic settings and options that `change` has no field for, such as the partitioner and
+        /// Kafka settings. The controller applies them in the same commit.
         #[serde(default, skip_serializing_if = "Extras::is_empty")]
         extras: Extras,
     },
@@ -272,9 +282,9 @@ pub enum Change {
     CancelDrain(BrokerId),
     /// Removes a drained and stopped broker from the metadata.
     ForgetBroker(BrokerId),
-    /// Starts a rebalance.
+    /// Starts a rebalance of replicas and leaders among the brokers.
     StartRebalance,
-    /// Stops the rebalance.
+    /// Stops the rebalance of replicas and leaders among the brokers.
     CancelRebalance,
     /// Creates or replaces the grant of that name.
     SetGrant(String, GrantSpec),
@@ -298,8 +308,8 @@ pub enum TopicChange {
     Create {
         /// The topic's settings.
         request: TopicCreation,
-        /// The new topic's id. It is chosen once, so that a retried proposal refers to the same
-        /// topic.
+        /// The new topic's id. It is chosen once for each client request, so that a retry of the
+        /// proposal to the controller refers to the same topic.
         id: TopicId,
         /// Whether to replace the owner of an existing topic.
         take_ownership: bool,
@@ -316,17 +326,19 @@ pub enum TopicChange {
         /// Delete the topic only if it has no records.
         if_empty: bool,
     },
-    /// Adds a replica to every partition.
+    /// Adds a replica on the given broker to every partition of the topic.
     AddReplica(BrokerId),
-    /// Removes a replica from every partition.
+    /// Removes the replica on the given broker from every partition of the topic.
     RemoveReplica(BrokerId),
-    /// Moves partitions to these replicas.
+    /// Reassigns partitions. Each entry is a partition number and the brokers that are to hold its
+    /// replicas.
     Reassign(Vec<(u32, Vec<BrokerId>)>),
     /// Cancels the topic's reassignments.
     CancelMoves,
-    /// Ends the manual placement of the topic's partitions.
+    /// Lets rebalances move the topic's partitions again, after they were moved or their leaders
+    /// were elected manually.
     Unpin,
-    /// Elects leaders.
+    /// Elects a leader for one or all of the topic's partitions.
     Elect {
         /// The partition for which to elect a leader, or `None` for all partitions.
         partition: Option<u32>,
@@ -342,7 +354,7 @@ pub enum TopicChange {
 pub struct Applied {
     /// The first image that contains the change.
     pub at: At,
-    /// The changed topic, if the change was to a topic.
+    /// The id of the changed topic, or the nil id if the change was not to a topic.
     pub topic: TopicId,
     /// Whether the change created the topic.
     pub created: bool,

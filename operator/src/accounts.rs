@@ -29,7 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
-/// Where Kubernetes publishes its keys and its issuer. Every service account may read both.
+/// The paths at which the Kubernetes API server publishes its token signing keys (`KEYS`) and its
+/// issuer (`DISCOVERY`). By default, every service account may read both.
 const KEYS: &str = "/openid/v1/jwks";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 /// The interval at which the operator updates the brokers' signing keys and account lists. Brokers
@@ -41,7 +42,8 @@ const PASS_TIME_MAX: Duration = Duration::from_secs(20);
 /// The interval in seconds at which the watch on service accounts is renewed. If the watch's
 /// connection is dead, the deletion of an account goes unnoticed for at most this long.
 const WATCH_SECONDS: u32 = 25;
-/// The time limit for reading pending watch events before a pass.
+/// How long the operator collects events from the watch on service accounts before it first updates
+/// the brokers.
 const CATCH_UP: Duration = Duration::from_millis(200);
 /// The maximum size of the document with signing keys and accounts that a controller of version
 /// 0.2.0 accepts.
@@ -226,7 +228,9 @@ impl Accounts {
         Ok(())
     }
 
-    /// Returns Kubernetes' keys, issuers and audiences.
+    /// Reads the data that is needed to verify service account tokens from Kubernetes: the signing
+    /// keys, issuers and audiences. `held` is the brokers' current copy, from which former issuers
+    /// are kept.
     async fn keys(&self, held: Option<&AccountKeys>) -> anyhow::Result<AccountKeys> {
         let read = async |path: &str| -> anyhow::Result<Value> {
             let request = http::Request::get(path).body(Vec::new())?;
@@ -275,8 +279,9 @@ impl Accounts {
         Ok(document)
     }
 
-    /// Removes namespaces from `document` until it fits into `bytes_max`. Returns the namespaces
-    /// that had to be removed although their service accounts have permissions on the brokers.
+    /// Removes the account lists of some namespaces from `document`, until the document fits into
+    /// `bytes_max`. Returns the namespaces that had to be removed although their service accounts
+    /// have permissions on the brokers.
     async fn trim(
         &self,
         document: &mut AccountKeys,
@@ -294,7 +299,7 @@ impl Accounts {
             .values()
             .flat_map(|grant| grant.service_accounts.clone())
             .collect();
-        // Brokers of version 0.2.0 have no tenants.
+        // Ignore errors, because brokers of version 0.2.0 do not support listing tenants.
         let tenants = admin.tenants().await.unwrap_or_default();
         patterns.extend(
             tenants
@@ -328,7 +333,7 @@ fn claims(token: &str) -> Value {
         .unwrap_or_default()
 }
 
-/// Reads a claim that is a string or an array of strings.
+/// Returns the strings in a token's claim, which may be one string or an array of strings.
 fn texts(claim: &Value) -> Vec<String> {
     let all = claim
         .as_array()

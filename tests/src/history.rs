@@ -25,7 +25,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// Returns whether this was over before `other` began.
+    /// Returns whether this span ended before `other` began.
     pub fn before(&self, other: &Self) -> bool {
         self.ended < other.began
     }
@@ -70,7 +70,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// Names a partition.
+    /// Creates a `Place` from a topic's name and a partition number.
     pub fn of(topic: &str, partition: u32) -> Self {
         Self {
             topic: topic.to_owned(),
@@ -92,7 +92,7 @@ pub struct Publish {
     pub publisher: usize,
     /// The destination partition.
     pub place: Place,
-    /// The values, each unique in the whole run.
+    /// The values of the published records. No value is used twice in a test run.
     pub values: Vec<String>,
     /// The broker that received the last attempt.
     pub via: u32,
@@ -125,7 +125,7 @@ pub struct Read {
     pub span: Span,
 }
 
-/// One commit of a group's member.
+/// One offset commit by a member of a consumer group.
 #[derive(Clone, Debug, Serialize)]
 pub struct Commit {
     pub group: String,
@@ -222,7 +222,7 @@ pub struct Fault {
     pub kind: Option<String>,
 }
 
-/// Everything seen during one run.
+/// Everything that the clients and observers of a test recorded during one run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct History {
     /// All publishes. Those of any one publisher are in chronological order.
@@ -320,7 +320,7 @@ impl PartitionEnding {
 /// The final state of one topic.
 #[derive(Clone, Debug, Default)]
 pub struct TopicEnding {
-    /// The number that [`Change::Mark`] wrote.
+    /// The marker number in the topic's `owner` setting, if a [`Change::Mark`] stored one there.
     pub mark: Option<u64>,
     /// The brokers that hold a replica.
     pub replicas: BTreeSet<u32>,

@@ -35,7 +35,8 @@ pub fn check_json_text(text: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Returns the index after the closing quote of the string that starts at `at`.
+/// Checks that a JSON string contains no lone surrogate. `at` is the index after the string's
+/// opening quote. Returns the index after its closing quote.
 fn check_string(text: &[u8], mut at: usize) -> Result<usize, &'static str> {
     const LONE: &str = "a string contains a lone surrogate, which is not a Unicode character";
     while let Some(byte) = text.get(at) {
@@ -62,13 +63,15 @@ fn check_string(text: &[u8], mut at: usize) -> Result<usize, &'static str> {
     Ok(at)
 }
 
-/// Returns the code unit of the `\uXXXX` at `at`.
+/// Returns the UTF-16 code unit of the escape sequence `\uXXXX` at index `at`, or `None` if there
+/// is no such sequence.
 fn unit(text: &[u8], at: usize) -> Option<u32> {
     let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
     u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// Returns the index after the number at `at`.
+/// Checks that the JSON number that starts at index `at` is within the range of a double. Returns
+/// the index after the number.
 fn check_number(text: &[u8], at: usize) -> Result<usize, &'static str> {
     let part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
     let length = text[at..].iter().take_while(|byte| part(byte)).count();

@@ -24,7 +24,8 @@ pub(crate) async fn first_since(
     while low < high {
         let middle = low + (high - low) / 2;
         let batches = store.read_as(tp, middle, high, (1, Form::Plain)).await?;
-        // Compaction may have removed all records in this range.
+        // If there is no batch, compaction has removed all records from `middle` to `high`.
+        // Continue the search in the lower half.
         let Some(batch) = batches.first() else {
             high = middle;
             continue;

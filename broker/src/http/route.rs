@@ -290,7 +290,8 @@ impl RouteIndex {
         Self(by_path)
     }
 
-    /// Returns the properties of a path template without the version prefix.
+    /// Returns the properties of the route with the path template `path`, which must not include
+    /// the API version prefix. An unknown path gets the default properties.
     pub(super) fn get(&self, path: &str) -> &Properties {
         static UNDECLARED: Properties = Properties::DEFAULT;
         self.0.get(path).unwrap_or(&UNDECLARED)

@@ -128,12 +128,14 @@ impl Conversation {
     }
 }
 
-/// Returns one result for each wanted partition.
+/// Reads the partitions in `wanted`, and returns one result for each.
 ///
-/// `only_here` is `true` for clients that can reach every broker. It is `false` on the outside
-/// port, which serves clients that can reach only one address. On that port, the leader epoch in
-/// the request is ignored. The port does not report leader epochs, and some clients then send the
-/// first epoch instead of omitting the epoch.
+/// If `only_here` is `true`, only this broker's own replicas serve the read. That suits clients
+/// that can reach every broker. `only_here` is `false` on the outside port, which serves clients
+/// that can reach only one address.
+///
+/// On the outside port, the leader epoch in the request is ignored. That port does not report
+/// leader epochs, and some clients then send the first epoch instead of omitting the epoch.
 pub(crate) async fn fetched(
     service: &Service,
     cx: &Context,

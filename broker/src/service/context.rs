@@ -7,7 +7,7 @@ use pubsub_core::access::quoted;
 use pubsub_core::ids::TopicId;
 use pubsub_core::wire::error::ProblemCode;
 
-/// The protocol of requests that another broker forwarded.
+/// The value of `Context::protocol` for requests that another broker forwarded.
 pub(crate) const PEER: &str = "peer";
 /// The context for internal work that a broker does on its own behalf, rather than for a client.
 pub(crate) static SYSTEM: Context = Context::new(Principal::System, "internal", None);

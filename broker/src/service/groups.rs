@@ -21,7 +21,8 @@ use pubsub_core::wire::client::{
 };
 use pubsub_core::wire::error::ProblemCode;
 
-/// Joins a group, or looks up the offsets of a consumer.
+/// Joins a group, or looks up the committed offsets of a consumer that has no group. Returns the
+/// partitions to read, with the offset at which to start in each.
 pub(crate) async fn subscribe(
     service: &Service,
     cx: &Context,
@@ -235,7 +236,8 @@ async fn check_end(
     Err(past_the_end(detail, tp.partition, end))
 }
 
-/// Parses the name of a group that must exist.
+/// Parses the name of a group that the caller expects to exist. No group can have an invalid name,
+/// so an invalid name is reported as "group not found".
 pub(crate) fn group_id(text: String) -> ServiceResult<GroupId> {
     GroupId::try_from(text).map_err(|_| group_error(&GroupError::NotFound))
 }

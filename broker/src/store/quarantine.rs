@@ -51,7 +51,8 @@ impl CorruptVolume {
     }
 }
 
-/// Finishes a move that was interrupted.
+/// Finishes moving the volume's files into the quarantine directory, if an earlier attempt was
+/// interrupted.
 pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
     if paths.dir.join(UNFINISHED).exists() {
         move_files(paths)?;

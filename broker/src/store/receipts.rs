@@ -17,8 +17,9 @@ use pubsub_core::ids::TopicPartition;
 use rusqlite::{Connection, params};
 use std::collections::BTreeMap;
 
-/// Used instead of a batch's record count in the associated data when receipts are encrypted. No
-/// batch is empty, so encrypted receipts cannot be mistaken for a batch.
+/// Encrypting a batch uses the batch's record count as part of the associated data (the data that
+/// is authenticated but not encrypted). Receipts use this value in place of the count. No batch is
+/// empty, so encrypted receipts cannot be mistaken for a batch.
 const NO_BATCH: u32 = 0;
 
 /// A row of the table `receipt`.
@@ -128,7 +129,8 @@ fn rows(sql: &Connection) -> rusqlite::Result<Vec<ReceiptRow>> {
     rows.collect()
 }
 
-/// Returns the receipts of each replica.
+/// Returns the stored receipts of each replica. A receipt records a publish that had an idempotency
+/// key.
 pub(super) fn stored(
     sql: &Connection,
     sealer: &Sealer,
@@ -143,7 +145,8 @@ pub(super) fn stored(
     Ok(found)
 }
 
-/// Encrypts all rows with the current storage key, and overwrites their previous contents.
+/// Re-encrypts the receipt rows that are not encrypted with the current storage key. Their previous
+/// contents are overwritten on disk.
 pub(super) fn reencrypt(sql: &Connection, head: &Head, sealer: &Sealer) -> rusqlite::Result<()> {
     let mut stale = rows(sql)?;
     stale.retain(|row| sealer.is_stale(row.seal));

@@ -49,9 +49,10 @@ pub(super) fn load(
     recover::check_segments(&shared, records, &found.head)?;
     for (seal, found) in unknown {
         let is_needed = match keys::count_batches(&shared, records, Some(seal), 1) {
-            // A segment is corrupt, so its batches cannot be counted. Assume that the missing key
-            // is needed: the segment has held batches encrypted with that key, and some of them may
-            // still be readable.
+            // A segment is corrupt, so its batches cannot be counted. `seal` identifies an
+            // encryption key that was not given to the broker. Assume that this key is needed,
+            // because the segment has held batches encrypted with it, and some of them may still be
+            // readable.
             Err(StoreError::Corrupt { .. }) => true,
             count => count.map_err(|error| OpenError::of_store(&path, error))? > 0,
         };

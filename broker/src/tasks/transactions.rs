@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for one attempt.
+/// The timeout for one attempt to write a transaction marker.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after the first failed attempt. It doubles after each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(20);

@@ -27,7 +27,7 @@ pub(super) fn hex(sum: Sha256) -> String {
         .collect()
 }
 
-/// Returns the checksum of some bytes.
+/// Returns the SHA-256 checksum of `bytes` in hexadecimal.
 pub(super) fn checksum(bytes: &[u8]) -> String {
     hex(Sha256::new_with_prefix(bytes))
 }
@@ -36,8 +36,8 @@ const NAME: &str = "manifest.json";
 /// The original backup format, which stores batches in the form in which HTTP readers receive them.
 /// It is still written if the brokers are too old to have the export API.
 pub(crate) const FORMAT_PLAIN: u32 = 1;
-/// The current format, with batches as they are stored, plus consumer progress, delayed records and
-/// grants.
+/// The current format of backups in a directory. It holds batches in the form in which brokers
+/// store them. It also holds consumer progress, delayed records and grants.
 pub(crate) const FORMAT_STORED: u32 = 2;
 /// The format of backups in a bucket. It has the same files as `FORMAT_STORED`, but each file is
 /// split into chunks, and several backups can share a chunk.
@@ -51,7 +51,8 @@ pub(crate) struct Manifest {
     pub(crate) version: u32,
     pub(super) cluster_id: Option<ClusterId>,
     pub(crate) started: String,
-    /// `None` if the backup was interrupted. Running the same command again resumes it.
+    /// The time at which the backup finished, or `None` if it was interrupted. Running the same
+    /// command again resumes an interrupted backup.
     pub(crate) finished: Option<String>,
     pub(crate) topics: Vec<SavedTopic>,
     pub(crate) groups: Vec<SavedGroup>,
@@ -63,10 +64,10 @@ pub(crate) struct Manifest {
     /// records.
     #[serde(default)]
     pub(super) with_grants: bool,
-    /// One line per grant, with its name.
+    /// The file with the saved grants. Each line holds one grant and its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) grants: Option<SavedFile>,
-    /// One line per tenant, with its name.
+    /// The file with the saved tenants. Each line holds one tenant and its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tenants: Option<SavedFile>,
     /// The topics that the user named, sorted; empty if all were saved.
@@ -107,7 +108,8 @@ pub(crate) struct SavedTopic {
     pub(crate) config: TopicConfig,
     /// Partitions whose records are saved.
     pub(crate) logs: Vec<SavedLog>,
-    /// A file with one `Progress` on each line.
+    /// The file with the progress of the topic's consumers. Each line is a `Progress`, which
+    /// describes one group or consumer in one partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) progress: Option<SavedFile>,
     /// A file with one `DelayedBatch` on each line, sorted by partition and due time.
@@ -333,7 +335,9 @@ impl Manifest {
         write().map_err(|error| at_path("write", &path, &error))
     }
 
-    /// If `names` is not empty, removes all other topics, and the grants and tenants.
+    /// Keeps only the topics in `names`, and removes the grants and tenants from the manifest. If
+    /// `names` is empty, all topics, grants and tenants are kept. Fails if a named topic is not in
+    /// the backup.
     pub(crate) fn only(&mut self, names: &[String]) -> Result<(), Failure> {
         let is_missing = |name: &&String| !self.topics.iter().any(|topic| topic.name == **name);
         if let Some(name) = names.iter().find(is_missing) {
@@ -394,7 +398,7 @@ impl Manifest {
         )
     }
 
-    /// Returns all files.
+    /// Returns all files that the manifest lists.
     pub(crate) fn files(&self) -> impl Iterator<Item = Stored<'_>> {
         let access = self
             .grants

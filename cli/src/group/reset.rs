@@ -36,7 +36,7 @@ pub(crate) struct ResetArgs {
     connection: Connection,
 }
 
-/// Resets a group.
+/// Resets a consumer group's committed offsets.
 pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
     let request = ResetGroupRequest {
         topic: args.topic,

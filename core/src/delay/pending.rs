@@ -11,14 +11,14 @@ use crate::limits::{BATCH_RECORDS_MAX, DELAY_DELIVERY_BYTES_MAX, DELAY_DELIVERY_
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The records of one publish for one partition.
+/// A pending delayed publish, or the part of it that goes to one partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) due: Due,
     /// The due time that clients see, in milliseconds since the Unix epoch.
     pub(super) due_ms: i64,
     pub(super) origin: Offset,
-    /// See [`short_id`].
+    /// A 64-bit digest of the publish's id, computed by [`short_id`].
     pub(super) id: u64,
     pub(super) to: TopicPartition,
     pub(super) bytes: u32,
@@ -140,8 +140,8 @@ impl Pending {
         self.held.iter().map(|(offset, held)| (*offset, *held))
     }
 
-    /// Iterates over a topic's publishes with the given id, or over all of them, earliest due time
-    /// first.
+    /// Iterates over a topic's pending publishes that have the given `id`. If `id` is `None`,
+    /// iterates over all of the topic's pending publishes, earliest due time first.
     pub(super) fn matching(
         &self,
         topic: TopicId,

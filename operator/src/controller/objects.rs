@@ -36,13 +36,13 @@ impl fmt::Display for Key {
 /// A cached object, with this process's state for it.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The newest version known.
+    /// The newest known version of the `Topic` object.
     pub topic: Arc<Topic>,
     /// When the object's current generation was first seen.
     pub generation_since: Instant,
     /// Whether the object's current generation has ever been ready.
     pub was_ready: bool,
-    /// When the brokers were last observed for this object.
+    /// When the operator last read the state of this object's topic from the brokers.
     pub observed_at: Option<Instant>,
     /// When the counters in the object's status were last written.
     pub counters_at: Option<Instant>,
@@ -51,7 +51,7 @@ pub struct Entry {
     pub held_up_since: Option<Instant>,
 }
 
-/// All objects.
+/// The cache of all watched `Topic` objects.
 #[derive(Debug, Default)]
 pub struct Objects {
     entries: BTreeMap<Key, Entry>,
@@ -143,7 +143,7 @@ impl Objects {
         Some((topic, others))
     }
 
-    /// Returns an object.
+    /// Returns the cache entry of the object `key`.
     pub fn get(&self, key: &Key) -> Option<&Entry> {
         self.entries.get(key)
     }
@@ -158,7 +158,7 @@ impl Objects {
         self.entries.keys().cloned().collect()
     }
 
-    /// Returns the objects that declare a topic.
+    /// Returns the keys of the objects that declare the topic named `topic`.
     pub fn wanting(&self, topic: &str) -> Vec<Key> {
         self.by_topic
             .get(topic)
@@ -166,7 +166,8 @@ impl Objects {
             .unwrap_or_default()
     }
 
-    /// Returns the oldest other object in the same namespace that declares the same topic.
+    /// Returns the oldest other object that is in the same namespace as the object `key` and
+    /// declares the same topic.
     pub fn rival(&self, key: &Key) -> Option<Owner> {
         self.oldest_other(key, |topic| Key::of(topic).namespace == key.namespace)
     }

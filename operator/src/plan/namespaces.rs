@@ -21,7 +21,8 @@ pub fn companion(name: &str) -> Option<String> {
     TopicName::try_from(other.as_str()).is_ok().then_some(other)
 }
 
-/// Checks that the object in `claim` may create the topic `name`, or adopt the topic if it exists.
+/// Checks that the `Topic` object `claim.me` may create the topic `name`, or adopt the topic if it
+/// exists.
 ///
 /// # Errors
 /// Returns the reason for the refusal, with a message that explains who can give the permission.
@@ -66,8 +67,8 @@ fn assignment(topic: &TopicDescription) -> Option<Assignment> {
     topic.config.owner.as_ref().and_then(Assignment::read)
 }
 
-/// Checks that the object in `claim` may take over the records of the topic `holder`. `holder` is
-/// either the topic `name` itself, or that topic's dead-letter topic or source topic.
+/// Checks that the `Topic` object `claim.me` may take over the records of the topic `holder`.
+/// `holder` is either the topic `name` itself, or that topic's dead-letter topic or source topic.
 fn allowed(
     name: &str,
     holder: &TopicDescription,

@@ -29,7 +29,7 @@ use tracing::debug;
 /// managing the StatefulSet.
 const KEEPER: &str = "pubsub-operator";
 
-/// The inputs of a pass.
+/// The inputs of one reconciliation (a pass) of the brokers' StatefulSet.
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
     pub(super) client: &'a Client,
@@ -114,8 +114,9 @@ impl Pass<'_> {
             ..Seen::default()
         };
 
-        // Query the brokers only if the wanted count is between 1 and the current count. Scaling up
-        // and stopping all brokers must work even if no broker responds.
+        // Query the brokers only if the wanted number of brokers is between 1 and the current
+        // number. In the other cases, the operator is either scaling up or stopping all brokers,
+        // and both must work even if no broker responds.
         let mut cluster = None;
         if (1..=replicas).contains(&self.manifest.wanted.brokers) {
             let observed = self.observe_brokers(&mut seen).await;
@@ -278,8 +279,9 @@ impl Pass<'_> {
     }
 
     /// Fails unless broker `id` is drained. The check sends a drain request instead of reading the
-    /// list of brokers. The controller handles a drain request, whereas the list may come from a
-    /// broker with stale metadata.
+    /// list of brokers, because the list may come from a broker with stale metadata. A drain
+    /// request is handled by the controller, so its response is current. If `may_be_unknown` is
+    /// set, the check also passes if the cluster does not know the broker.
     async fn confirm_empty(cluster: &Cluster, id: u32, may_be_unknown: bool) -> anyhow::Result<()> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),

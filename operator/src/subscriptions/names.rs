@@ -42,9 +42,9 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
-        // Reuse the group from the status only if the topic is in the object's own namespace. If
-        // the topic belongs to another team, a group without this tenant's prefix may belong to
-        // that team too.
+        // Reuse the group from the status only if the topic is in the object's own namespace. The
+        // group in the status may lack this tenant's current prefix. If the topic belongs to
+        // another team, such a group could be one of that team's groups.
         (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
             .then_some(group)
     });
@@ -78,14 +78,17 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
 impl Known {
     /// Indexes the brokers' topics by the `Topic` objects that own them.
     ///
-    /// A topic's stored owner is ignored if it lies outside the topic's tenant. Otherwise a tenant
-    /// could name another team's object as the owner of one of its own topics, and so receive that
-    /// team's dead letters.
+    /// Each topic stores the name of its owner. The stored owner is ignored if the topic belongs to
+    /// a different tenant than the owner's namespace. Otherwise a tenant could name another team's
+    /// object as the owner of one of its own topics, and so receive that team's dead letters.
     ///
     /// Several topics can name the same object as their owner, because a topic may still name an
-    /// earlier object of the same name. The index then prefers a topic whose owner no other tenant
-    /// could have written. Among the remaining topics, it prefers the topic whose owner was created
-    /// most recently.
+    /// earlier object of the same name. The index then chooses one topic by these criteria, in
+    /// order:
+    /// 1. The topic has the prefix of the object's own tenant, so no other tenant could have set
+    ///    its owner.
+    /// 2. The topic does not belong to a tenant that was created through the API.
+    /// 3. The topic's stored owner was created most recently.
     pub(super) fn new(
         tenancy: Arc<Tenancy>,
         topics: Vec<TopicDescription>,
@@ -122,8 +125,8 @@ impl Known {
         }
     }
 
-    /// Returns the brokers' topic for the `Topic` object called `name` in the Subscription's
-    /// namespace.
+    /// Returns the topic on the brokers that is owned by a `Topic` object. That object is called
+    /// `name`, and is in the same namespace as the Subscription `object`.
     pub(super) fn own_topic(
         &self,
         object: &Subscription,
@@ -187,9 +190,10 @@ impl Known {
                 .split_once('/')
                 .is_some_and(|(of, _)| of == namespace)
         };
-        // Ignore a pattern that has a tenant's prefix if the topic does not belong to that tenant.
-        // For example, `a.dead` starts with the tenant prefix `a.`, but it is the dead-letter topic
-        // of the unrelated topic `a`. The tenant must not be able to grant access to `a.dead`.
+        // Ignore a grant's topic pattern if it starts with a tenant's prefix but the topic does not
+        // belong to that tenant. For example, `a.dead` starts with the tenant prefix `a.`, but it
+        // is the dead-letter topic of the unrelated topic `a`. The tenant must not be able to grant
+        // access to `a.dead`.
         let intrudes = |pattern: &str| {
             let mut prefixes = self.tenancy.tenants.values().flatten();
             prefixes.any(|prefix| {

@@ -13,8 +13,8 @@ const BASE_OFFSET: u64 = 42;
 const LEADER_EPOCH: LeaderEpoch = LeaderEpoch(7);
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-/// Returns the bytes of one of the document's hex blocks. Text after two spaces and `;` is a
-/// comment.
+/// Returns the bytes of the hex block with index `block` in `docs/internals/record-batch.md`. In
+/// such a block, the rest of a line after `;` is a comment.
 fn documented(block: usize) -> Vec<u8> {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),

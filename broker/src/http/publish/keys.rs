@@ -10,10 +10,14 @@ use crate::service::topics::Topic;
 use pubsub_core::dedup::Layout;
 
 /// Returns the single partition that all records go to, or `None` if each record is placed
-/// separately. If the request names no partition, the keys of a binary batch determine it.
+/// separately.
+///
+/// A binary batch is never split between partitions. If the topic does not use the default
+/// partitioner and the request names no partition, the first key in such a batch determines the
+/// partition.
 ///
 /// # Errors
-/// 422 if a key belongs to another partition. Nothing was published.
+/// 422 if a record's key belongs to another partition. Nothing was published.
 pub(super) fn checked_partition(
     topic: &Topic,
     layout: Layout,
@@ -21,9 +25,10 @@ pub(super) fn checked_partition(
     body: &Body<'_>,
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
-    // Skip the check for the default partitioner, and for a client that names both a partition and
-    // the topic's partitioner. Such a client may choose a different partition than the broker if it
-    // has not yet learned of newly added partitions. Kafka allows that too.
+    // Skip the key check if the topic uses the default partitioner. Also skip it if the request
+    // names both a partition and the topic's partitioner, because the client then uses the right
+    // hash. Such a client can still choose a different partition than the broker would, if it has
+    // not yet learned of newly added partitions. Kafka allows that too.
     if partitioner.is_default()
         || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
     {

@@ -55,7 +55,8 @@ impl Conversation {
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let acls = match service.grants(&cx).await {
-                // MirrorMaker 2 skips copying ACLs when it gets this code.
+                // If authentication is off, respond with `SecurityDisabled`. Kafka's MirrorMaker 2
+                // skips copying ACLs when it gets this error code.
                 _ if !service.access().requires_token() => Err((
                     Code::SecurityDisabled,
                     "this cluster does not enforce grants".into(),

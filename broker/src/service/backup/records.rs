@@ -178,7 +178,8 @@ pub(in crate::service) async fn import_at_leader(
     Ok(log_end)
 }
 
-/// Appends the batches of a request, and returns the new log end.
+/// Appends the batches in the body of an import request to the partition, whose log must end at
+/// `from`. Returns the new log end.
 async fn append(
     service: &Service,
     partition: TopicPartition,
@@ -231,7 +232,8 @@ async fn start_at(
         .broker
         .trim(partition, view.leader_epoch, start)
         .await;
-    // Confirming leadership also sends the new log start to the followers.
+    // The followers must learn the new log start. `leads` confirms with them that this broker is
+    // still the leader, and that exchange also sends them the log start.
     match service.broker.leads(partition, view.leader_epoch).await {
         true => Ok(()),
         false => Err(append_error(&AppendError::Unknown, partition.partition)),

@@ -1,7 +1,10 @@
-//! Reclaims the disk space of deleted batches. It removes their extents from the catalog, deletes
-//! empty segments, and rewrites segments that consist mostly of deleted ("dead") batches. Rewriting
-//! is also used to re-encrypt batches, and to move all batches out of a file that was migrated from
-//! a release without segments.
+//! Reclaims the disk space of deleted ("dead") batches. The catalog locates batches by extents. An
+//! extent is a range of consecutive batches of one replica in one segment.
+//!
+//! This module removes the extents of deleted batches from the catalog, deletes empty segments, and
+//! rewrites segments that consist mostly of deleted batches. Rewriting is also used to re-encrypt
+//! batches, and to move all batches out of a file that was migrated from a release without
+//! segments.
 
 use super::holes::Holes;
 use super::rewrite::Rewrite;
@@ -44,10 +47,11 @@ impl Reclaim {
         self.source.is_none()
     }
 
-    /// Removes some extents of deleted batches, deletes some empty segments, and chooses a segment
-    /// to rewrite. A segment of which at least half has been deleted can be chosen once nothing
-    /// more was deleted from it for the duration `settled`. Returns whether any extent or segment
-    /// was removed.
+    /// Performs a limited amount of cleanup: removes extents of deleted batches from the catalog,
+    /// and deletes empty segments. Returns whether any extent or segment was removed.
+    ///
+    /// Also chooses a segment to rewrite. A segment of which at least half has been deleted becomes
+    /// eligible when nothing more has been deleted from it for the duration `settled`.
     pub(super) fn delete(
         &mut self,
         rewriter: &mut Rewriter,
@@ -127,7 +131,8 @@ impl Reclaim {
             .copied()
     }
 
-    /// Moves some batches out of the chosen segment. Returns whether it made progress.
+    /// Copies some batches that are still in use out of `source`, the segment that is being
+    /// rewritten. Returns whether any progress was made.
     pub(super) fn copy(&mut self, rewriter: &mut Rewriter) -> Result<bool, StoreError> {
         let Some(source) = self.source else {
             return Ok(false);
@@ -244,8 +249,9 @@ impl Rewriter {
             log_start..extent.end,
             (Columns::All, bytes_max),
         )? {
-            // Verify each row. The new extent's timestamps come from these rows, so a corrupt
-            // timestamp would otherwise get a valid checksum.
+            // Verify each row. The timestamps of the new extent are computed from these rows.
+            // Without verification, a corrupt timestamp would be stored again with a valid
+            // checksum, and could no longer be detected.
             rewrite.rows.push(match row.open(partition, sealer) {
                 Ok(batch) if sealer.is_stale(row.seal) => Row::new(partition, &batch, sealer),
                 // Recompute the producer timestamp, because a file migrated from a release without
@@ -266,7 +272,8 @@ impl Rewriter {
         Ok(rewrite)
     }
 
-    /// Returns the part of an extent that begins at `from`, which must be the start of a batch.
+    /// Returns the rest of `extent` from the offset `from` on, or `None` if nothing remains. `from`
+    /// must be the first offset of a batch.
     fn rest(
         &self,
         partition: TopicPartition,
@@ -287,7 +294,8 @@ impl Rewriter {
         ))
     }
 
-    /// Removes some extents of deleted replicas.
+    /// Removes a limited number of the extents of deleted replicas from the catalog. Returns
+    /// whether there was any deleted replica to process.
     fn remove_dropped(&mut self) -> Result<bool, StoreError> {
         let mut statement = self
             .sql
@@ -377,9 +385,9 @@ impl Rewriter {
         applied.map(|()| has_more)
     }
 
-    /// Shortens an extent by dropping batches that lie below the log start, up to a size limit per
-    /// call. Returns the shortened extent, and whether all such batches were dropped. Returns
-    /// `None` if the extent has no such batches.
+    /// Shortens an extent by dropping its batches that lie below the log start. One call drops only
+    /// a limited number of bytes. Returns the shortened extent, and whether all batches below the
+    /// log start were dropped. Returns `None` if the extent has no such batches.
     fn narrow(
         &self,
         partition: TopicPartition,
@@ -405,8 +413,8 @@ impl Rewriter {
         Ok((start > extent.start).then_some((rest, bytes < bytes_max)))
     }
 
-    /// Stops all appends to a segment. Returns whether the catalog still has extents in that
-    /// segment.
+    /// Stops all appends to the segment `id`. Returns whether the segment is still in use, which
+    /// means that the catalog lists extents (ranges of batches) in it.
     pub(super) fn close(&mut self, id: i64) -> Result<bool, StoreError> {
         self.flushed.close(id);
         self.rewritten.close(id);

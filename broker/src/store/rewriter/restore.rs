@@ -1,4 +1,5 @@
-//! Replacing an extent, or a piece of one, without reading its segment.
+//! Repairs an extent (a range of consecutive batches in one segment) by replacing all or some of
+//! its batches. The corrupt segment is not read.
 
 use super::rewrite::Rewrite;
 use super::state::Rewriter;
@@ -15,15 +16,20 @@ pub(in crate::store) struct Restore {
     /// The offsets of `rows`.
     pub(in crate::store) offsets: Range<Offset>,
     pub(in crate::store) rows: Vec<Row>,
-    /// The high watermark to store together with the rows. The field of the same name in
-    /// [`super::Replace`] explains why it is stored.
+    /// The high watermark to store together with the rows. The rows may include a gap, which is a
+    /// placeholder for batches that compaction removed, and a log cannot be truncated inside a gap.
+    /// After a restart, the stored high watermark shows that the whole gap is committed.
+    /// [`super::Replace`] stores it for the same reason.
     pub(in crate::store) high_watermark: Offset,
-    /// Whether the rows may contain records that compaction had already removed from this replica.
+    /// Whether to reset the log's compaction progress. This is needed if `rows` may contain records
+    /// that compaction had already removed from this replica.
     pub(in crate::store) resets_compaction: bool,
 }
 
 impl Rewriter {
-    /// Installs the rows, unless the extent has changed. Returns whether it did.
+    /// Stores the repaired batches in `restore.rows`, in place of the batches at the same offsets
+    /// in `restore.extent`. Does nothing if that extent has changed in the meantime. Returns
+    /// whether the batches were replaced.
     pub(super) fn restore(&mut self, restore: Restore) -> Result<bool, StoreError> {
         let Restore {
             partition,

@@ -66,8 +66,8 @@ impl Delivery {
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
             // This broker's image does not have the target topic. Either the topic was deleted, or
-            // it was created after this image. If all the records were accepted under a newer
-            // image, the topic may be new, so fail and let the delivery be retried.
+            // the image is too old to contain it. The image may be too old if all the records were
+            // accepted under a newer image. In that case, fail so that the delivery is retried.
             if waiting
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)

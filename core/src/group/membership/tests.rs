@@ -334,9 +334,9 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
         "it joins again, as ever"
     );
     assert_eq!(group.join(None, None, false), Ok(named));
-    // An older client, which sends no instance id, opens a stream under the same name and so starts
-    // a new membership. The client with the instance id must then get an error, instead of taking
-    // the name back.
+    // An older client, which sends no instance id, opens a live stream of records under the same
+    // member name. That starts a new membership. The client with the instance id must then get an
+    // error, instead of taking the name back.
     group.join(None, None, true).unwrap();
     assert_eq!(
         group.join(Some("one"), Some(named), false),

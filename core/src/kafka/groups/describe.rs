@@ -57,7 +57,7 @@ impl Filter {
         })
     }
 
-    /// Writes the response, with the groups that match the filter.
+    /// Writes the `ListGroups` response, with the groups that match the filter.
     pub fn write(&self, to: &mut Writer, v: i16, code: Code, all: &[(GroupId, Option<Summary>)]) {
         let admits = |words: &[String], word: &str| {
             words.is_empty() || words.binary_search(&word.to_lowercase()).is_ok()
@@ -167,7 +167,8 @@ impl Member<'_> {
             .as_str()
     }
 
-    /// Returns the instance id of a static member, which is also its name in the group.
+    /// Returns the member's Kafka instance id (`group.instance.id`), or `None` if it is not a
+    /// static member. The instance id of a static member is also the member's name in the group.
     fn instance(&self) -> Option<&str> {
         let name = self.member.consumer.as_str();
         let is_static = |profile: &Profile| {

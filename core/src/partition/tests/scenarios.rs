@@ -802,7 +802,9 @@ fn a_follower_far_behind_catches_up_from_disk() {
     assert_eq!(world.view(3).high_watermark, 40);
 }
 
-/// An image that lacks a topic does not delete its data. Only a tombstone does.
+/// A broker must keep a topic's data when an image merely lacks the topic. It deletes the data only
+/// when the image has a tombstone, which is an explicit entry for a deleted topic. The test is
+/// named after the bug that it guards against.
 #[test]
 fn empty_image_deletes_everything() {
     let mut world = settled();
@@ -826,8 +828,10 @@ fn empty_image_deletes_everything() {
     );
 }
 
-/// The leader did not receive the follower's acknowledgement, and has since compacted the records
-/// into a gap batch. The follower must append only the part of the gap that its log lacks.
+/// The leader did not receive the follower's acknowledgement of some records, and sends their
+/// offsets again. Meanwhile, compaction has replaced those records and later ones with a gap, which
+/// is a batch that covers offsets but has no records. The follower must append only the part of the
+/// gap that its log lacks.
 #[test]
 fn of_a_gap_a_follower_takes_what_its_log_lacks() {
     let mut world = settled();

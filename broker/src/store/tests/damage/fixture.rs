@@ -15,7 +15,8 @@ use tokio::sync::watch;
 
 const KEYS: u64 = 12;
 
-/// The result of each query; `None` for an error.
+/// The result of each query on the store, by the query's name. The result is `None` if the query
+/// failed.
 pub(super) type Answers = BTreeMap<String, Option<String>>;
 
 /// The contents of an intact volume after a commit.

@@ -10,7 +10,7 @@ use rusqlite::types::Value;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// A column of a table that has rows.
+/// A column of a non-empty table in one of the volume's databases.
 #[derive(Clone, Debug)]
 pub(super) struct Column {
     pub(super) file: String,
@@ -112,7 +112,8 @@ pub(super) fn columns(dir: &Path, file: &str) -> Vec<Column> {
 }
 
 impl Column {
-    /// Flips a bit in one row. Returns false if the table has become empty.
+    /// Flips one bit of this column's value in a random row. Returns `false` if the table no longer
+    /// has any rows.
     pub(super) fn flip(&self, dir: &Path, rng: &mut StdRng) -> bool {
         let Self { file, table, name } = self;
         let sql = connect(&dir.join(file));
@@ -182,7 +183,8 @@ impl FileDamage {
         Self::Deleted,
     ];
 
-    /// Changes a file in place. `older` is an earlier copy of the volume.
+    /// Applies this kind of damage to the file `name` in `dir`. `older` is the directory of an
+    /// earlier copy of the volume.
     pub(super) fn inflict(self, dir: &Path, name: &str, older: &Path, rng: &mut StdRng) {
         let path = dir.join(name);
         let bytes = std::fs::read(&path).unwrap();

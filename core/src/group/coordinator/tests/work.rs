@@ -327,7 +327,8 @@ impl Shop {
         }
     }
 
-    /// Changes the filter. Every record still matches, but the coordinator has to scan again.
+    /// Changes the work queue's record filter, which makes the coordinator scan the partition
+    /// again. The simulated partition ignores the filter, so every record still matches.
     fn change_filter(&mut self) {
         let condition = Condition {
             header: None,
