@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crc_fast::CrcAlgorithm::Crc32Iscsi;
 use pubsub_core::kafka::codec::{Reader, Writer};
 
-/// The version of the request and its response.
+/// The version of Kafka's Fetch API that this module uses, for both the request and the response.
 pub(crate) const VERSION: i16 = 4;
 /// The fetch size limits, which are the defaults of Kafka's consumer.
 const RESPONSE_BYTES_MAX: i32 = 50 << 20;

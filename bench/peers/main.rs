@@ -1,4 +1,5 @@
-//! The program behind `make bench-peers`, see [`compare()`].
+//! The program that `make bench-peers` runs to compare Pubsub with NATS JetStream and Kafka. The
+//! comparison starts in [`compare()`].
 
 mod admin;
 mod catch_up;

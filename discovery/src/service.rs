@@ -1,4 +1,5 @@
-//! The task that owns the registry and runs one push task per broker.
+//! The task that owns the registry, which is the discovery service's list of brokers. For each
+//! broker, it also runs a task that pushes the list to that broker.
 
 use crate::metrics::Metrics;
 use crate::push::Pusher;
@@ -17,7 +18,7 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// A handle to the task. Cloning is cheap.
+/// A handle for sending requests to the task that owns the registry of brokers. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Service {
     inbox: mpsc::Sender<Request>,
@@ -47,7 +48,7 @@ enum Request {
 pub(crate) struct Stopping;
 
 impl Service {
-    /// Applies a broker's registration and returns the current map.
+    /// Applies a broker's registration, and returns the complete state of the discovery service.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the registration.
@@ -64,7 +65,8 @@ impl Service {
         answer.await.map_err(|_| Stopping)
     }
 
-    /// Returns the current map, and the time since each broker last registered.
+    /// Returns the complete state of the discovery service, and the time since each broker last
+    /// registered.
     ///
     /// # Cancel safety
     /// Safe to cancel, because it changes nothing.
@@ -77,7 +79,9 @@ impl Service {
         answer.await.map_err(|_| Stopping)
     }
 
-    /// See [`Registry::exchange_membership`].
+    /// Stores `report`, a list of the live brokers, if it comes from a serving controller. Returns
+    /// the most recently stored report, unless that report has expired. See
+    /// [`Registry::exchange_membership`].
     pub(crate) async fn exchange_membership(
         &self,
         report: Option<Membership>,
@@ -95,7 +99,8 @@ impl Service {
     }
 }
 
-/// Starts the task, which exits when all handles are dropped.
+/// Starts the task that owns the registry of brokers. The task exits when all `Service` handles are
+/// dropped.
 pub(crate) fn spawn(
     secret: Option<PeerSecret>,
     tls: Option<PeerTls>,

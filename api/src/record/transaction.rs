@@ -7,7 +7,7 @@ use crate::ids::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The low byte of a Kafka batch's attributes.
+/// The position of the low byte of the attributes field in a Kafka batch.
 const ATTRIBUTES_AT: usize = 22;
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
@@ -63,8 +63,9 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// Returns the marker as a batch to append. A log tracks it like an idempotent producer's
-    /// batch, with the transaction's number as the sequence.
+    /// Returns the marker as a batch to append. If the marker has a transaction number, the log
+    /// tracks the batch like a batch of an idempotent producer, and uses that number as the
+    /// sequence number.
     pub fn batch(&self, timestamp_ms: i64) -> Batch {
         // The key and the value both begin with a version number. The coordinator epoch in the
         // value stays 0, because Pubsub uses transaction numbers instead.

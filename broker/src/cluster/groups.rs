@@ -39,7 +39,9 @@ const ONE_TRY: Duration = Duration::from_secs(6);
 enum ToGroups {
     Request(u32, GroupRequest, oneshot::Sender<Answer>),
     Places(oneshot::Sender<BTreeMap<u32, Places>>),
-    /// The replay of a partition in this leader epoch has finished. `None` means that it failed.
+    /// The replay of a partition of `__groups` has finished. The leader epoch is the one in which
+    /// the replay was started. The last field is the rebuilt group state, or `None` if the replay
+    /// failed.
     Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
     /// An asynchronous action of a coordinator has finished. The leader epoch is the one in which
     /// the action was started. The `InFlight` guard makes a leadership handover wait until the
@@ -91,8 +93,8 @@ impl GroupsHandle {
             .await
     }
 
-    /// Returns the progress of the groups that this broker coordinates, by partition of the
-    /// internal topic.
+    /// Returns the progress of each group that this broker coordinates. The key of the map is the
+    /// partition of `__groups` that stores the group.
     pub(crate) async fn places(&self) -> BTreeMap<u32, Places> {
         let (reply, places) = oneshot::channel();
         // If the coordinator task has exited, sending fails and the result is empty. That is
@@ -101,7 +103,8 @@ impl GroupsHandle {
         places.await.unwrap_or_default()
     }
 
-    /// Returns the partitions of the internal topic that are led here.
+    /// Returns the partitions of `__groups` that this broker leads. This broker is the coordinator
+    /// of the groups in those partitions.
     pub(crate) fn coordinated(&self) -> BTreeSet<u32> {
         let image = self.control.images.borrow().clone();
         image
@@ -178,7 +181,8 @@ impl GroupsHandle {
             match answer {
                 Err(GroupError::Unavailable) if Instant::now() < deadline => {
                     // Mark the request as a retry. While this request waits to be resent, a newer
-                    // offset commit from the same consumer may reach the coordinator first.
+                    // offset commit from the same consumer may reach the coordinator first. The
+                    // mark prevents the retry from undoing that newer commit.
                     request.sent_again();
                     let pause = tokio::time::sleep(Duration::from_millis(50));
                     tokio::select! { _ = images.changed() => {} () = pause => {} }
@@ -210,7 +214,8 @@ fn is_list(request: &GroupRequest) -> bool {
     )
 }
 
-/// Merges the lists of several coordinators.
+/// Waits for the responses of several coordinators to `request`, and merges their lists of groups
+/// or transactions into one response.
 async fn listed(
     request: &GroupRequest,
     lists: impl Iterator<Item = impl Future<Output = Answer>>,

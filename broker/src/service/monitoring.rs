@@ -33,7 +33,8 @@ const UNSTABLE_SHOWN_MAX: usize = 1_000;
 /// interactively.
 const WITHIN: Duration = Duration::from_millis(700);
 
-/// Maximum number of groups whose leases are included in one response.
+/// The maximum number of groups for which `Monitor::leases` reports when their members' sessions
+/// expire.
 const GROUPS_SHOWN_MAX: usize = 64;
 
 /// The timeout for querying groups during a monitoring request.
@@ -98,7 +99,7 @@ pub(super) fn own_load(service: &Service) -> Load {
 pub(crate) struct Monitor<'a>(&'a Service);
 
 impl Service {
-    /// Authorizes monitoring.
+    /// Checks that the caller may monitor the cluster, and returns a handle to the monitoring data.
     ///
     /// # Errors
     /// 401 or 403.
@@ -209,9 +210,10 @@ impl Monitor<'_> {
         metrics.text()
     }
 
-    /// Returns the time at which each group's membership lease on a topic expires, in seconds since
-    /// the Unix epoch. The keys have the form `topic|group`. Groups that cannot be described before
-    /// the timeout are omitted.
+    /// Returns when each group's lease on each topic expires, in seconds since the Unix epoch. The
+    /// lease lasts until the sessions of all members that are assigned partitions of the topic have
+    /// expired. The keys have the form `topic|group`. Groups that cannot be described before the
+    /// timeout are omitted.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
         let mut leases = BTreeMap::new();

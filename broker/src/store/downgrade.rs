@@ -13,7 +13,8 @@ use rusqlite::{Connection, params};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Recomputes the byte totals from the extents.
+/// Recomputes the total bytes of each replica and each segment from the table `extent`. An extent
+/// is a range of consecutive batches of one replica in one segment.
 const RECOUNT: &str = "
 UPDATE part SET bytes = (SELECT coalesce(sum(bytes), 0) FROM extent WHERE extent.part = part.id);
 UPDATE segment SET live_bytes = (SELECT coalesce(sum(bytes), 0) FROM extent WHERE extent.segment = segment.id);
@@ -60,8 +61,8 @@ pub fn downgrade(dir: &Path, to: Release, is_forced: bool) -> Result<(), OpenErr
     Copies::open(&paths)?.downgrade(&paths)
 }
 
-/// Opens `pubsub.sqlite`. Returns `None` if it has no segments, in which case every release can
-/// open it.
+/// Opens `pubsub.sqlite`. Returns `None` if the file already has the older format without segments,
+/// which every release can open.
 fn open_segmented(paths: &Paths, is_forced: bool) -> Result<Option<Connection>, OpenError> {
     super::migrate::resume(paths)?;
     std::fs::metadata(&paths.records).map_err(io("read", &paths.records))?;

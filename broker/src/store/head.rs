@@ -26,9 +26,11 @@ pub(super) struct HeadRow {
     /// The row id. Its lowest bit indicates whether the row is in the table `head_0` or `head_1`.
     pub(super) id: i64,
     pub(super) row: Row,
-    /// How the batch changes the state of idempotent producers; see [`super::producers`].
+    /// The encoded changes that this batch makes to the state of idempotent producers.
+    /// [`super::producers`] defines the encoding.
     pub(super) producers: Box<[u8]>,
-    /// The row's contribution to the file's digest.
+    /// The hash of this row. The digest (checksum) of `pubsub.sqlite` is the XOR of the hashes of
+    /// all its rows.
     hash: i64,
 }
 
@@ -94,12 +96,13 @@ pub(super) fn table_of(id: i64) -> usize {
 /// The state of the head's two tables, `head_0` and `head_1`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
-    /// The table that receives new batches.
+    /// The index (0 or 1) of the head table that receives new batches.
     pub(super) active: usize,
     /// An even number that is higher than all existing row ids. The next row's id is this number
     /// plus the index of the active table.
     pub(super) next_id: i64,
-    /// The total weight (size including overhead) of each table's rows, including dead rows.
+    /// For each of the two head tables, the total size of its rows in bytes, including the overhead
+    /// of each row. Obsolete rows count until they are deleted from the table.
     pub(super) bytes: [u64; 2],
     digests: [i64; 2],
 }
@@ -171,7 +174,8 @@ impl Head {
         Ok(())
     }
 
-    /// Commits a change that does not affect the head or the logs.
+    /// Runs `change` in a transaction, and commits it together with the file's new digest. `change`
+    /// must not modify the head or the logs.
     pub(super) fn commit<T>(
         &self,
         sql: &Connection,
@@ -184,12 +188,14 @@ impl Head {
         Ok(result)
     }
 
-    /// Returns the total weight of both tables.
+    /// Returns the total size of the rows in both head tables in bytes, including the overhead of
+    /// each row.
     pub(super) fn total_bytes(&self) -> u64 {
         self.bytes.iter().sum()
     }
 
-    /// Returns whether the inactive table is waiting to be flushed.
+    /// Returns whether the inactive head table (the one that receives no new batches) still has
+    /// rows that must be flushed to segments.
     pub(super) fn has_frozen(&self) -> bool {
         self.bytes[1 - self.active] > 0
     }
@@ -251,7 +257,8 @@ impl Head {
         Ok(())
     }
 
-    /// Deletes a row, if it was inserted.
+    /// Deletes a row from its head table, and updates that table's size and digest. Does nothing if
+    /// the table does not contain the row.
     pub(super) fn delete(&mut self, sql: &Connection, row: DeadRow) -> rusqlite::Result<()> {
         const DELETES: [&str; 2] = [
             "DELETE FROM head_0 WHERE id = ?1",
@@ -294,8 +301,9 @@ impl Head {
     }
 }
 
-/// Returns a copy of a row that is safe to keep for a long time. The original's data may be a slice
-/// of a large network buffer.
+/// Returns a copy of a row with its data in a separate allocation. The original's data may be a
+/// slice of a large network buffer, and keeping the original would keep that whole buffer in
+/// memory.
 pub(super) fn detached(row: &Row) -> Row {
     Row {
         data: Bytes::copy_from_slice(&row.data),

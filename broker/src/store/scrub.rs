@@ -11,13 +11,14 @@ use rusqlite::Connection;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// Number of bytes that one step verifies.
+/// The number of bytes that one scrubbing step verifies.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The result of one step.
+/// The result of one scrubbing step, which verifies about `STEP_BYTES` bytes of a replica's
+/// batches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scrubbed {
-    /// Where the next step begins.
+    /// The offset at which the next scrubbing step begins.
     pub(crate) next: Offset,
     pub(crate) bytes: u64,
     pub(super) is_corrupt: bool,
@@ -57,7 +58,7 @@ impl Store {
     /// Scrubs all batches of a segment.
     ///
     /// # Errors
-    /// As [`Store::scrub`].
+    /// Returns the same errors as [`Store::scrub`].
     pub(crate) async fn scrub_segment(&self, segment: i64) -> Result<(), StoreError> {
         let extents = self
             .readers

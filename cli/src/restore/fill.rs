@@ -27,7 +27,8 @@ const GAP_MAX: u64 = 1 << 30;
 /// The maximum number of attempts to read a record that is stored but not yet committed.
 const READS_MAX: u32 = 30;
 
-/// Translates a committed offset (−1: none) to the offsets of the restored partition.
+/// Translates a committed offset from the backup to the corresponding offset in the restored
+/// partition, whose offsets start at 0. The value −1 means that no offset is committed.
 pub(super) fn moved(committed: i64, log: &SavedLog) -> i64 {
     let signed = |offset: Offset| i64::try_from(offset).unwrap_or(i64::MAX);
     committed

@@ -1,4 +1,5 @@
-//! Imports one partition from its file, with its offsets and timestamps.
+//! Restores one partition by importing its records from the backup file. The records keep their
+//! original offsets and timestamps.
 
 use super::fill::Content;
 use crate::backup::{Origin, SavedLog};
@@ -76,7 +77,8 @@ impl Import<'_> {
         }
     }
 
-    /// Waits until the partition's whole log is committed, and returns its offsets.
+    /// Waits until the records that have been restored to the partition so far are committed.
+    /// Returns the partition's offsets, with the log end lowered to the high watermark.
     async fn committed(&self) -> Result<ExportPage, Failure> {
         let mut first_end = None;
         for _ in 0..COMMIT_WAITS_MAX {

@@ -42,7 +42,7 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     read.map(SystemTime::from).ok_or_else(|| advice.to_owned())
 }
 
-/// Formats a position in the syntax that brokers accept.
+/// Formats a position in a topic, such as an offset or a time, in the syntax that brokers accept.
 pub(crate) fn text_of(place: Start) -> String {
     match place {
         Start::Earliest | Start::Committed => "earliest".to_owned(),

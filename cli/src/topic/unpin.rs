@@ -1,4 +1,5 @@
-//! `pubsub topic unpin`: ends the manual placement of a topic's partitions.
+//! `pubsub topic unpin`: allows rebalances to move a topic's partitions again. A partition is
+//! pinned when a user chooses its brokers manually.
 
 use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;

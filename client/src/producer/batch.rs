@@ -252,8 +252,8 @@ impl Collector {
         self.lanes.entry(lane).or_default().waiting.push_back(item);
     }
 
-    /// Handles the result of fetching the partition count. On success, queues each record that was
-    /// waiting for the count for its partition. On failure, fails all of those records.
+    /// Handles the result of fetching the topic's partition count. On success, assigns the records
+    /// that were waiting for the count to their partitions. On failure, fails all of those records.
     fn learned(&mut self, learned: Result<u32, PublishError>) {
         let waited = std::mem::take(&mut self.unplaced);
         match learned {

@@ -54,7 +54,8 @@ impl Control {
         self.may_stand() && self.is_fit() && self.election.last_probe.is_none_or(heard)
     }
 
-    /// Returns the other voters, or the other founders if there is no image yet.
+    /// Returns the ids of the other voters. If this broker has no image yet, returns the other
+    /// founders (the initial voters from the configuration) instead.
     pub(super) fn rivals(&self) -> Vec<BrokerId> {
         let ids: Vec<_> = match &self.hard.accepted {
             Some(image) => image.voters.keys().copied().collect(),

@@ -21,7 +21,8 @@ pub(super) struct Load {
     live: BTreeMap<BrokerId, BrokerLoad>,
     /// Brokers that are fenced but not draining, and so are expected to return.
     away: Vec<BrokerId>,
-    /// The brokers' zones. Empty unless every broker that is live or away has a zone.
+    /// The zone of each broker. The map is empty unless every broker in `live` and in `away` has a
+    /// zone.
     zones: BTreeMap<BrokerId, String>,
 }
 
@@ -119,7 +120,7 @@ impl Load {
             .count()
     }
 
-    /// Counts a new replica on a broker.
+    /// Adds a new replica to the load of broker `id`. If `leads` is set, also adds a leadership.
     pub(super) fn carry(&mut self, id: BrokerId, leads: bool) {
         if let Some(load) = self.live.get_mut(&id) {
             load.replicas += 1;
@@ -257,7 +258,8 @@ fn internal_id(image: &Image, name: &str) -> TopicId {
     TopicId(uuid::Builder::from_random_bytes(bytes).into_uuid())
 }
 
-/// Returns the settings of an internal topic with this many replicas, at most three.
+/// Returns the settings of an internal topic that has `replicas` replicas of each partition. The
+/// replication factor is capped at three.
 pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
     let replicas = replicas.min(INTERNAL_REPLICAS);
     let replication_factor = u32::try_from(replicas).expect("at most three");
@@ -269,7 +271,8 @@ pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
 }
 
 /// Creates the internal topics for consumer groups and delayed records, and gives them more
-/// replicas as brokers join.
+/// replicas as brokers join. Does nothing until `settled` is true, which means that the brokers
+/// have had time to start.
 pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
     let target = image.live_brokers().count().min(INTERNAL_REPLICAS);
     if target == 0 || !settled {

@@ -625,7 +625,8 @@ const LEVEL_OF_0_3: u16 = 8;
 /// process.
 const NEW_RUN: RunId = RunId(Uuid::from_u128(9_000));
 
-/// Returns broker 2 as the process `run_id`, with `image` applied.
+/// Returns the control state machine of broker 2, with the run id `run_id` and with `image` as its
+/// committed image.
 fn process_with(image: Image, run_id: RunId) -> Control {
     let hard = Hard {
         committed: image.at,
@@ -658,7 +659,8 @@ fn register(id: u32, run_id: RunId, newest_level: u16) -> Message {
     })
 }
 
-/// Returns gossip about one process. Release 0.2.0 sends no `founders`.
+/// Returns a gossip message about the process `run_id` of broker `id`. Pass `None` for `founders`
+/// to imitate release 0.2.0, which does not send that field.
 fn gossip(id: u32, run_id: RunId, founders: Option<Vec<BrokerId>>) -> Message {
     let entry = GossipEntry {
         id: b(id),
@@ -681,8 +683,9 @@ fn gossip(id: u32, run_id: RunId, founders: Option<Vec<BrokerId>>) -> Message {
     })
 }
 
-/// The process that is made to exit, with a message that all brokers must be upgraded to 0.3.0
-/// first.
+/// Identifies a process that the state machine orders to exit, with the message that all brokers
+/// must be upgraded to 0.3.0 first. It is either the machine's own process, or a process whose
+/// registration the machine rejects.
 #[derive(Debug, PartialEq, Eq)]
 enum Stopped {
     This,

@@ -3,7 +3,8 @@
 
 use crate::Mono;
 
-/// The scaled timeouts and intervals, in milliseconds.
+/// The control plane's timeouts and intervals in milliseconds, already multiplied by the configured
+/// timeout scale.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     /// The interval between HEARTBEATs to the same broker.
@@ -31,8 +32,8 @@ pub(crate) struct Timing {
     /// If a broker refuses two connections at least this far apart, the controller ends that
     /// broker's session without waiting for the session timeout.
     pub(crate) refusals: Mono,
-    /// After this long without a heartbeat, a follower probes its controller's port to detect a
-    /// refused connection.
+    /// After this long without a heartbeat, a broker sends a message to its controller to find out
+    /// whether the controller's port refuses connections.
     pub(crate) poke: Mono,
     /// If a tick arrives more than this long after its deadline, this process assumes that it was
     /// paused. It then extends its timers instead of concluding that other brokers were
@@ -43,7 +44,8 @@ pub(crate) struct Timing {
     pub(crate) grace: Mono,
     /// The interval between gossip rounds.
     pub(crate) gossip: Mono,
-    /// The interval between announcements of an unregistered process.
+    /// The interval at which a broker that is not registered and receives no heartbeats sends its
+    /// registration to some of its peers.
     pub(crate) announce: Mono,
     /// How long a stopping broker waits for the handover of its leaderships before it stops anyway.
     pub(crate) stop: Mono,
@@ -55,13 +57,15 @@ pub(crate) struct Timing {
     /// How long, at most, a broker reports itself as not ready while it waits to become a voter
     /// again. The time counts from the broker's registration.
     pub(crate) vote: Mono,
-    /// A feature level is raised once all brokers that support it have been running for this long.
+    /// The controller raises the feature level only after all brokers have been running for this
+    /// long. Until then, an upgrade may still be in progress and could be rolled back.
     pub(crate) raise: Mono,
-    /// With `preempt`, how long a voter with a higher id must have been running before the
-    /// controller hands over its role to that voter.
+    /// How long a voter with a higher id must have been running before the controller hands over
+    /// its role to that voter. This handover happens only if the configuration option `preempt` is
+    /// enabled.
     pub(crate) preempt: Mono,
-    /// How long a broker must have been active with working storage before leadership returns to
-    /// it.
+    /// How long a broker must have been active with working storage before the controller makes it
+    /// the leader again of the partitions for which it is the preferred leader.
     pub(crate) stable: Mono,
     /// How long all brokers must have been active with working storage before a rebalance moves
     /// anything.
@@ -82,7 +86,8 @@ pub(crate) struct Timing {
     /// How long a leader rejects publishes to a partition that it has paused for a planned leader
     /// change. This is `pause_response` plus the time that committing the change may take.
     pub(crate) pause: Mono,
-    /// The interval between checks for tombstones that can be dropped.
+    /// The interval between checks for topic tombstones that can be dropped. Such a tombstone is an
+    /// entry in the image that records the deletion of a topic.
     pub(crate) tombstones: Mono,
     /// How long to wait for an unresponsive broker before an unclean election, if the topic allows
     /// one.

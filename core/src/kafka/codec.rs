@@ -161,7 +161,8 @@ impl<'a> Reader<'a> {
     /// for the declared length.
     ///
     /// # Errors
-    /// [`Malformed`], including for more elements than any client sends.
+    /// [`Malformed`] if the list is truncated or invalid, or if the lists of this request together
+    /// have more than `ELEMENTS_MAX` elements. No real client sends that many.
     pub fn list<T>(
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,

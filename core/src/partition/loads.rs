@@ -35,7 +35,8 @@ impl Replicas {
             return;
         };
 
-        // The follower now waits for the leader's disk, which does not count as its lag.
+        // The follower now waits for the leader to read from disk. That wait is not the follower's
+        // fault, so pause the timer that measures the follower's lag.
         if let Some(lag) = &mut progress.lag {
             lag.pause(self.steady);
         }
@@ -101,7 +102,8 @@ impl Replicas {
         };
         self.busy.insert(id);
 
-        // The result is obsolete if the leader epoch or the follower's progress has changed.
+        // Discard the batches that were read if the leader epoch has changed since the read began,
+        // or if the follower no longer waits for this read.
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         let requester = led.and_then(|(log, leading)| {
             let progress = leading.followers.get_mut(&id)?;

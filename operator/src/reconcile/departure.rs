@@ -20,7 +20,8 @@ use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// Returns whether a policy requires an action when its object is deleted.
+/// Returns whether a `Topic` object with this deletion policy needs a finalizer. It does if the
+/// operator may have to delete the topic when the object is deleted.
 pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     match policy {
         DeletionPolicy::Delete | DeletionPolicy::DeleteIfEmpty => true,
@@ -28,11 +29,11 @@ pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     }
 }
 
-/// Returns whether an object has had a topic, and has a deletion policy that deletes the topic with
-/// the object.
+/// Returns whether a `Topic` object has ever had a topic on the brokers, and has a deletion policy
+/// that deletes the topic with the object.
 ///
-/// An object that never had a topic needs no finalizer until the brokers respond. Adding the
-/// finalizer before then would only delay the object's deletion.
+/// An object that never had a topic leaves nothing to delete, so it needs no finalizer while the
+/// brokers do not respond. A finalizer would then only delay the object's deletion.
 pub(super) fn may_leave_a_topic(topic: &Topic) -> bool {
     topic.had_topic() && needs_finalizer(topic.spec.deletion_policy)
 }

@@ -47,16 +47,18 @@ const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many more records each publisher must have acknowledged before the cluster counts as making
 /// progress.
 const PROGRESS: usize = 8;
-/// How long the cluster may take to resume serving, at a timeout scale of 1.
+/// How long the cluster may take to resume serving clients. The value is multiplied by
+/// `PUBSUB_TEST_TIMEOUT_SCALE` before use.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the cluster may take to become fully healthy again, at a timeout scale of 1.
+/// How long the cluster may take to become fully healthy again. The value is multiplied by
+/// `PUBSUB_TEST_TIMEOUT_SCALE` before use.
 pub const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 const GET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster and workload that a schedule needs.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// Brokers, all of them voters.
+    /// The number of brokers. All of them are voters.
     pub brokers: u32,
     /// Replicas of each partition of [`ORDERS`].
     pub replicas: u32,
@@ -67,7 +69,8 @@ pub struct Shape {
     /// Whether [`PAIRS`] exists too. This must be false if the schedule deletes volumes, because
     /// that topic may lose records when a single volume is lost.
     pub pairs: bool,
-    /// Whether [`CHURNED`] exists too, with its own publisher.
+    /// Whether the run also has the topic [`CHURNED`], which is repeatedly deleted and recreated.
+    /// That topic has its own publisher.
     pub churned: bool,
     /// The numbers of publishers, group members and administrators.
     pub workers: (usize, usize, usize),
@@ -75,8 +78,9 @@ pub struct Shape {
     pub static_peers: bool,
     /// The size of each volume, if volumes must be separate file systems.
     pub volume_mib: Option<u64>,
-    /// Whether the cluster is set up for the fault matrix: disk syncs can be delayed, the Kafka
-    /// listeners are open, and the leader of [`orders`] has no other role.
+    /// Whether the cluster is set up for the fault matrix (`matrix.rs`), which tests partial faults
+    /// on brokers in different roles. If so, disk syncs can be delayed, the Kafka listeners are
+    /// open, and the leader of [`orders`] has no other role.
     pub partial_faults: bool,
 }
 
@@ -104,7 +108,7 @@ pub struct World {
     pub cluster: Arc<Cluster>,
     /// State shared by the workload's tasks.
     pub stage: Stage,
-    /// Kind of cluster.
+    /// The settings of this run's cluster and workload.
     pub shape: Shape,
     /// The HTTP client for the requests that the fault schedule sends, as opposed to those of the
     /// workload.
@@ -128,7 +132,7 @@ impl World {
     /// Starts a cluster and its workload, and waits until all clients are served.
     ///
     /// # Errors
-    /// Fails if that does not happen in time.
+    /// Fails if the cluster does not start or does not serve all clients in time.
     pub async fn start(shape: Shape, seed: u64) -> anyhow::Result<Self> {
         let cluster = Arc::new(Cluster::start(settings(&shape)));
         let own = Own {
@@ -354,7 +358,7 @@ impl World {
         self.own().history.faults.push(Fault { what, at, kind });
     }
 
-    /// Notes something for the report.
+    /// Adds a line of text to the notes in the run's report, and prints the line to standard error.
     pub fn note(&self, what: impl Into<String>) {
         let what = what.into();
         eprintln!("               {what}");
@@ -366,7 +370,8 @@ impl World {
         self.own().history.drained.insert(broker);
     }
 
-    /// Records a violation.
+    /// Records in the run's history that the cluster has violated `rule`. `what` describes the
+    /// violation.
     pub fn violate(&self, rule: Rule, what: impl Into<String>) {
         self.own().history.noticed.push(Violation::of(rule, what));
     }
@@ -449,7 +454,8 @@ impl World {
         .await
     }
 
-    /// Returns a group's coordinator. The brokers must serve Kafka.
+    /// Returns the id of a group's coordinator. The brokers' Kafka listeners must be enabled,
+    /// because the lookup uses the Kafka protocol.
     pub(super) async fn coordinator(&self, group: &str) -> anyhow::Result<u32> {
         let ids = self.cluster.ids();
         let address_of = |id: u32| self.cluster.place(id).kafka;

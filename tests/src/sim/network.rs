@@ -24,9 +24,11 @@ pub enum Body {
     Membership(Option<Membership>),
     /// A replication request.
     Push {
-        /// The id that matches the response to this request.
+        /// The id of this request. The response repeats the id, so that the sender can match the
+        /// two.
         push: u64,
-        /// The sender's process.
+        /// The serial number of the sending process. A broker's process gets a new serial number on
+        /// each start.
         process: u64,
         request: ReplicateRequest,
     },
@@ -34,7 +36,7 @@ pub enum Body {
     Answer {
         /// The id from the request.
         push: u64,
-        /// The process that sent the request.
+        /// The serial number of the process that sent the request.
         process: u64,
         /// The id that the responding process assigned to the request when it received it.
         request: RequestId,

@@ -1,4 +1,5 @@
-//! The named scenarios and fault mixes.
+//! The simulator's scenarios: scripted ones (`NAMED`), and ones that inject random faults
+//! (`MIXES`).
 
 mod bad_days;
 mod balance;

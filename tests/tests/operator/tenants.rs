@@ -30,7 +30,8 @@ async fn delete(space: &Space, object: &str) {
         .unwrap();
 }
 
-/// Waits until `Ready` has the given reason, and returns the status.
+/// Waits until the `Ready` condition of a Kubernetes object has the given reason, and returns the
+/// object's status.
 async fn until(space: &Space, object: &str, reason: &str) -> Value {
     eventually(
         &format!("{object} in {} is {reason}", space.name),

@@ -27,7 +27,8 @@ fn single() -> Settings {
     }
 }
 
-/// Prepares a bash script that has `pubsub` on its `PATH`, and is configured with broker 1 only.
+/// Prepares a bash command that runs `script`. The script has `pubsub` on its `PATH`, and
+/// `PUBSUB_BROKERS` contains only the address of broker 1.
 fn shell(cluster: &Cluster, script: &str) -> Command {
     let programs = binary("pubsub").parent().unwrap().display().to_string();
     let mut command = Command::new("bash");

@@ -15,7 +15,8 @@ use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// One topic of the request: its name as the client sent it, and the result of parsing it.
+/// One of the topics to create. `given` is the topic's name as the client sent it. `wanted` is the
+/// parsed creation request for that topic, or the error if the request is invalid.
 struct Item {
     given: String,
     wanted: ServiceResult<TopicCreation>,

@@ -109,11 +109,12 @@ pub(super) fn created(
     })
 }
 
-/// Builds a creation request from the body and the query string.
+/// Builds a request to create a topic from the HTTP body and the query string.
 fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
     let mut request = TopicCreation::default();
     if !whole.body.iter().all(u8::is_ascii_whitespace) {
-        // A name in the query is enough, and the body need not repeat it.
+        // The body may omit the topic's name if the query string has it. Copy the name from the
+        // query string into the body's fields before they are deserialized.
         let mut fields: serde_json::Map<String, serde_json::Value> = whole.json()?;
         fields.retain(|name, _| !name.starts_with('_'));
         let name = query.text("name").unwrap_or_default();

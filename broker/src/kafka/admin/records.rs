@@ -1,4 +1,4 @@
-//! DeleteRecords.
+//! Handles Kafka's `DeleteRecords` request, which deletes the oldest records of partitions.
 
 use super::{Admin, concurrently};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};

@@ -11,8 +11,8 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::consumer::{self, Assigned};
 
-/// The heartbeat interval in milliseconds. `WAITING_INTERVAL_MS` applies while a member waits for a
-/// partition.
+/// The heartbeat interval that the broker returns to group members, in milliseconds. A member that
+/// is waiting for a partition gets the shorter `WAITING_INTERVAL_MS` instead.
 const INTERVAL_MS: i32 = 3_000;
 const WAITING_INTERVAL_MS: i32 = 500;
 

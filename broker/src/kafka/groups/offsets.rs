@@ -1,4 +1,4 @@
-//! Committed offsets.
+//! Handles the Kafka requests that commit and fetch the offsets of consumer groups.
 
 use super::super::{Begun, Conversation, deferred, topic_code};
 use super::{member, member_code, outcome};
@@ -93,8 +93,9 @@ pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> P
     places.iter().map(of_topic).collect()
 }
 
-/// Returns a group's committed offsets. With `stable`, a partition gets a retryable error if an
-/// incomplete transaction has a pending offset for it.
+/// Returns a group's committed offsets. An offset that was committed in a transaction stays pending
+/// until that transaction ends. If `stable` is set, a partition that has a pending offset gets a
+/// retryable error.
 async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool) -> Positions {
     // Repeat a group-level error for every partition. Version 1 of the response has no error code
     // for the group as a whole, and clients would interpret an omitted partition as having no
@@ -164,7 +165,8 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
         }
         Some(wanted) => {
             let topic = |(name, indices): (String, Vec<i32>)| {
-                // A topic that does not exist has no offsets.
+                // A topic that does not exist is not an error here. Its partitions are reported as
+                // having no committed offset.
                 let seen = match service
                     .topic_to_describe(cx, &name)
                     .map_err(|error| topic_code(&error))

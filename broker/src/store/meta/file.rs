@@ -1,4 +1,5 @@
-//! One copy of the election state.
+//! Reads and writes one of the two files that store the election state. `meta.sqlite` and
+//! `meta-copy.sqlite` each hold a complete copy of that state.
 
 use crate::store::checkpoint::LogKeeper;
 use crate::store::numbers::{signed, unsigned};
@@ -15,7 +16,8 @@ use uuid::Uuid;
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) hard: Hard,
-    /// The last boot count stored in `pubsub.sqlite`.
+    /// The boot count (the number of broker starts on this volume) that `pubsub.sqlite` held when
+    /// it was last opened. `None` if it is unknown.
     pub(super) counted: Option<i64>,
     /// The number of times that the state has been written since the startup numbered `hard.boot`.
     /// It determines which of the two copies is newer.
@@ -30,7 +32,8 @@ pub(super) struct MetaFile {
 }
 
 impl MetaFile {
-    /// Opens or creates one copy of the election state, and verifies the whole file.
+    /// Opens or creates one of the two files that store the election state, and verifies the whole
+    /// file.
     pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
         let connection = schema::open_writer(path, &schema::META)?;
         let (state, digest) = read_verified(&connection, path)?;
@@ -80,8 +83,9 @@ impl MetaFile {
     }
 }
 
-/// Verifies a copy without changing it. Returns its state and boot count in the same form as
-/// [`super::Copies::newest`].
+/// Verifies one of the two files that store the election state, without changing it. Like
+/// [`super::Copies::newest`], returns the election state and the boot count that `pubsub.sqlite`
+/// had when that state was written.
 pub(in crate::store) fn verify(path: &Path) -> Result<Option<(Hard, Option<i64>)>, OpenError> {
     let (state, _) = read_verified(&schema::open_reader(path)?, path)?;
     Ok(state.map(|state| (state.hard, state.counted)))
@@ -96,7 +100,8 @@ pub(crate) fn peek_election_state(dir: &Path) -> Option<Hard> {
     read_hard(&connection, &path).ok()?
 }
 
-/// Returns a copy's state, and the digest of its tables.
+/// Reads and verifies one of the two files that store the election state. Returns the state, and
+/// the digest (combined checksum) of the file's tables.
 fn read_verified(connection: &Connection, path: &Path) -> Result<(Option<State>, i64), OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
     let sql = connection.unchecked_transaction().map_err(failed)?;
@@ -141,7 +146,8 @@ fn write_volume(connection: &Connection, hard: &Hard) -> Result<(), StoreError> 
     Ok(())
 }
 
-/// Reads the boot count that the records file had when it was last opened; `None` if it is unknown.
+/// Reads the boot count (the number of broker starts on this volume) that `pubsub.sqlite` held when
+/// it was last opened. Returns `None` if the count is unknown.
 fn read_counted(connection: &Connection, path: &Path) -> Result<Option<i64>, OpenError> {
     let read = connection
         .query_row("SELECT boot FROM records_file", [], |row| row.get(0))

@@ -1,5 +1,5 @@
-//! Tests of the risks that brokers report about votes, disks and nodes, and of recovery after
-//! volumes were replaced too quickly.
+//! Tests of the risks that brokers report: voters that have lost their vote, full disks, and
+//! machines that run several voters. Also tests recovery after volumes were replaced too quickly.
 
 use super::*;
 use crate::control::Status;

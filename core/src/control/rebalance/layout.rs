@@ -59,9 +59,11 @@ pub(super) struct Layout {
     pub(super) topics: Vec<Range<usize>>,
     /// The bytes that each broker holds.
     pub(super) bytes: Vec<u64>,
-    /// Partition counts, indexed by role and then by broker.
+    /// The number of replicas or leaderships that each broker has across all topics. The outer
+    /// index is the `Role`, and the inner index is the broker.
     totals: [Vec<usize>; 2],
-    /// Partition counts, indexed by role and then by topic and broker.
+    /// The number of replicas or leaderships that each broker has in each topic. The outer index is
+    /// the `Role`. The inner index is `topic * brokers + broker`.
     shares: [Vec<usize>; 2],
 }
 

@@ -9,7 +9,7 @@ use crate::ids::TopicId;
 /// heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The group.
+    /// The group id.
     pub group: String,
     /// The member id. In version 0, it is empty when the member joins.
     pub member: String,

@@ -1,5 +1,5 @@
-//! Consumers that use Kafka's consumer protocol (KIP-848). They share the group and its checks with
-//! the other consumers.
+//! Simulated consumers that use Kafka's consumer protocol (KIP-848). They join the same group as
+//! the simulator's other consumers, and the same checks apply to them.
 
 use super::{Ask, Asked, LEASE_MS, consumer, group};
 use crate::sim::checks::Checked;
