@@ -82,7 +82,8 @@ pub const BODIES_BYTES_MAX: usize = 64 << 20;
 /// reserved for small requests. Consumers can therefore still commit offsets when the rest of the
 /// budget is used up by uploads or by publishes that are waiting for a leader.
 pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of records in one JSON document. A parsed record takes more memory than its text.
+/// Maximum number of records in one JSON document. The number is limited in addition to the
+/// document's size, because a parsed record takes more memory than its text.
 pub const JSON_RECORDS_MAX: usize = 100_000;
 /// How long a client may go without reading any of a pending response, in milliseconds. Its
 /// connection is then closed, which frees its resources, such as a stream slot.
@@ -150,8 +151,8 @@ pub const STORE_READERS: usize = 3;
 /// memory. A log with more keys needs several rounds.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
 /// Maximum number of key index entries that a broker collects in memory before it saves them to
-/// disk. That many entries use about 15 MiB. While a save is in progress, key lookups may collect
-/// up to the same number of new entries.
+/// disk. That many entries use about 15 MiB. While a save is in progress, key lookups may add new
+/// entries to the index. These are held in memory too, up to the same limit.
 pub const KEY_INDEX_UNSAVED_MAX: usize = 1 << 18;
 /// Maximum length of a key that can be looked up, in bytes. In base64, such a key fits in the
 /// headers of an HTTP/2 request.
@@ -162,7 +163,7 @@ pub const EVENTS_MAX: u64 = 10_000;
 /// Maximum number of events that are reported for one change of the cluster metadata. Any further
 /// events of that change are counted, but not reported individually.
 pub const EVENTS_PER_IMAGE_MAX: usize = 2_000;
-/// Maximum number of events in one response.
+/// Maximum number of cluster events in one response.
 pub const EVENTS_LIST_MAX: u32 = 1_000;
 /// Maximum number of event streams that a broker serves at once. Each holds a connection.
 pub const EVENT_STREAMS_MAX: usize = 64;
@@ -172,7 +173,8 @@ pub const STREAMS_MAX: usize = 256;
 /// Maximum size of the records that a stream sends in one chunk, in bytes. A chunk can always hold
 /// one record, whatever its size.
 pub const STREAM_PIECE_BYTES: usize = 256 << 10;
-/// Maximum size of one item of a replication request without its batches, in bytes.
+/// A replication request has one item for each partition that it covers. This is the maximum size
+/// of such an item without its batches, in bytes.
 pub const REPLICATE_ITEM_BYTES: usize = 64;
 /// Maximum size of a replication request's body, in bytes. It allows for a full request, or for a
 /// single batch of the largest size.
@@ -272,8 +274,8 @@ pub const BODY_TIMEOUT_MS: u64 = 30_000;
 /// How many bytes of an oversized body are still read and discarded, so that the client gets the
 /// error response instead of a broken connection.
 pub const BODY_DISCARDED_MAX: usize = 64 << 20;
-/// Maximum size of a response to a typed request between brokers, in bytes. It is large enough for
-/// a full poll response plus one batch of the largest size.
+/// Maximum size of the response to a request that one broker sends to another, such as a fetch, in
+/// bytes. It is large enough for a full poll response plus one batch of the largest size.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
 /// Maximum size of the body of a frame on a link between brokers, in bytes. Older brokers have a
 /// lower limit, which is the size of the largest client request including its header. Only frames
@@ -333,10 +335,11 @@ pub const REDRIVE_JOBS_REMEMBERED: usize = WORK_OPEN_MAX;
 pub const WORK_WAIT_MS_MAX: u64 = 5_000;
 /// Maximum length of a job's failure reason, in bytes.
 pub const WORK_REASON_BYTES_MAX: usize = 256;
-/// Maximum number of open jobs in one page of a list. With their failure reasons, they take less
-/// than 2 MiB.
+/// Maximum number of open (delivered but unfinished) jobs in one page of a job listing. That many
+/// jobs take less than 2 MiB, including their failure reasons.
 pub const WORK_JOBS_PAGE_MAX: usize = 1_000;
-/// Maximum number of attempts that a group may configure.
+/// Maximum value of a work queue's `max_attempts` setting, which limits the delivery attempts of a
+/// job.
 pub const WORK_ATTEMPTS_MAX: u32 = 1_000;
 /// Minimum and maximum acknowledgement timeout of a job, in milliseconds.
 pub const WORK_ACK_WAIT_MS: (u64, u64) = (1_000, 43_200_000);

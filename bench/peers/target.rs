@@ -21,7 +21,7 @@ pub(crate) struct Target {
     pub(crate) topic: String,
     pub(crate) partitions: u32,
     pub(crate) routes: Vec<Route>,
-    /// Records that the topic holds.
+    /// The number of records that the topic holds.
     pub(crate) records: u64,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns a cursor at this offset for each partition.
+    /// Returns one cursor for each partition of this route. Each cursor starts at `next_offset`.
     pub(crate) fn cursors(&self, next_offset: u64) -> Vec<Cursor> {
         self.partitions
             .iter()

@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
-/// A connection that workers share.
+/// An HTTP connection that several workers of the load generator share.
 #[derive(Clone)]
 pub(crate) struct Connection {
     host: Arc<str>,

@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 /// equals the largest batch, because a read returns at least one whole batch even if fewer bytes
 /// were requested.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
-/// How long a reader waits for memory, in milliseconds. If the reader's own timeout for records is
-/// longer, that timeout applies instead. This value is shorter than a group's session timeout.
+/// The minimum time that a reader waits for memory before it gives up, in milliseconds. A reader
+/// whose request has a longer timeout waits until that timeout. This value is shorter than a
+/// group's session timeout.
 pub const READ_WAIT_MS: u64 = 5_000;
 /// A response is written in chunks of this many bytes, and each chunk counts as progress.
 pub const PIECE_BYTES: usize = 128 << 10;
@@ -51,11 +52,12 @@ pub const MEDIUM_REQUEST_BYTES_MAX: usize = 64 << 10;
 pub enum Share {
     /// Requests of connections that have not authenticated.
     Login,
-    /// Commits, acknowledgements and single small records.
+    /// Small requests, such as offset commits, job acknowledgements and publishes of one small
+    /// record.
     Small,
-    /// Fetches of many partitions, and small batches.
+    /// Requests of medium size, such as fetches of many partitions and publishes of small batches.
     Medium,
-    /// Everything else.
+    /// Requests that are too large for the `Small` and `Medium` shares.
     Large,
 }
 
@@ -118,7 +120,8 @@ pub struct LeaseId(u64);
 #[derive(Debug)]
 struct Lease {
     bytes: usize,
-    /// When sending began, and when it last made progress.
+    /// When the broker began to send the response, and when the client last accepted a chunk of it.
+    /// `None` until sending begins.
     sending: Option<(Mono, Mono)>,
 }
 

@@ -43,8 +43,8 @@ const AT_ONCE: usize = 8;
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long to wait after a change, so that further changes are handled in the same pass.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// When the last observation of the brokers becomes stale, the objects are reconciled again after
-/// this short delay.
+/// The operator's last reading of a group's state from the brokers becomes stale after a configured
+/// time. The objects are reconciled again this long after that time.
 const MOMENT: Duration = Duration::from_millis(50);
 /// The backoff between reconciliations while any object has a problem that may resolve by itself.
 const AGAIN: RetryPolicy = RetryPolicy {
@@ -53,11 +53,11 @@ const AGAIN: RetryPolicy = RetryPolicy {
     deadline: Duration::MAX,
 };
 
-/// A cached object, with this process's state for it.
+/// A cached `Subscription` object, together with the state that this operator process keeps for it.
 #[derive(Clone, Debug)]
 struct Entry {
     object: Arc<Subscription>,
-    /// When the brokers were last observed for this object.
+    /// When the operator last read the state of this object's group from the brokers.
     observed_at: Option<Instant>,
     /// When the object's status was last written.
     written_at: Option<Instant>,

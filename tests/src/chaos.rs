@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use world::World;
 
-/// What to run.
+/// The options of a chaos test: which schedules to run, for how long, and with which seed.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// New runs start until this time has elapsed. The last run is allowed to finish.
@@ -47,7 +47,7 @@ pub struct Options {
     pub schedules: Vec<Schedule>,
     /// The number of readers per broker that repeatedly read all records.
     pub long_readers: usize,
-    /// How often the `kill-each-role` schedule kills each role.
+    /// How many times the `kill-each-role` schedule kills a broker in each role.
     pub times: usize,
     /// Where the data and logs of a run with violations are kept.
     pub keep: PathBuf,

@@ -9,7 +9,7 @@ use crate::limits::BATCH_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// How frames are compressed.
+/// The codec that compresses the frames (the encoded records) of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
@@ -67,7 +67,8 @@ impl Compression {
 }
 
 impl Batch {
-    /// Returns how the frames are compressed, if they are.
+    /// Returns the codec with which the batch's frames (its encoded records) are compressed, or
+    /// `None` if they are not compressed.
     pub fn compression(&self) -> Option<Compression> {
         Compression::of(self.form()).unwrap_or_default()
     }
@@ -91,7 +92,9 @@ impl Batch {
         )
     }
 
-    /// Returns the same records with compressed frames, or `None` if that saves nothing.
+    /// Returns a batch with the same records, compressed with `how`. Returns `None` if compression
+    /// would not make the batch smaller, if the batch is already compressed, or if it is not in
+    /// Pubsub's own format.
     pub fn compressed(&self, how: Compression) -> Option<Self> {
         let frames = (self.form() == 0).then(|| &self.bytes[HEADER_BYTES..])?;
         let length = u32::try_from(frames.len())
@@ -102,12 +105,13 @@ impl Batch {
             .then(|| self.with_frames(self.flags() | how.flags(), &[&length, &compressed]))
     }
 
-    /// Returns the same records with uncompressed, validated frames. For a sparse batch, or a Kafka
-    /// batch that may not fit into one plain batch, see [`Batch::dense`].
+    /// Returns a batch with the same records, decompressed and validated. Use [`Batch::dense`]
+    /// instead for a batch from which records were removed (a sparse batch), or for a Kafka batch
+    /// that may not fit into one batch of Pubsub's format.
     ///
     /// # Errors
-    /// [`BatchError::Compression`] if the frames cannot be decompressed or exceed the batch limit.
-    /// [`BatchError::Frame`] if a frame is malformed.
+    /// [`BatchError::Compression`] if the frames (the encoded records) cannot be decompressed or
+    /// exceed the batch limit. [`BatchError::Frame`] if a frame is malformed.
     pub fn plain(&self) -> Result<Self, BatchError> {
         if self.is_kafka() {
             return self.plain_of_kafka(false);

@@ -10,8 +10,9 @@ use crate::ids::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::ops::Range;
 
-/// A batch is split at every multiple of this number of offsets, so that a read from the middle of
-/// the batch need not convert all earlier records.
+/// When a stored batch is converted to plain batches for readers, a new plain batch starts after
+/// every `WINDOW` offsets. A read from the middle of the stored batch then need not convert all
+/// earlier records.
 const WINDOW: u32 = BATCH_RECORDS_MAX as u32;
 
 impl Batch {
@@ -88,7 +89,9 @@ struct Runs<'a> {
 }
 
 impl Runs<'_> {
-    /// Adds a record, unless the reader's limits are reached. Returns whether the record was added.
+    /// Adds a record to the output, and returns `true`. Returns `false` without adding the record
+    /// if it would start a new batch although the finished batches already reach the end of
+    /// `wanted` or the byte limit.
     fn push(
         &mut self,
         delta: u32,

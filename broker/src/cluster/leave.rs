@@ -99,8 +99,9 @@ impl Leave {
     pub(crate) async fn ask(&self, request: LeaveRequest) -> Advice {
         let (waited, going, now) = self.begin(request.now);
         // Read the status before the image, because the control task publishes the image before the
-        // status. If a broker's right to vote has just been restored, this order ensures that at
-        // least one of the two values shows the change.
+        // status. Otherwise a broker whose vote has just been restored could be missed. The older
+        // image would not list it as a voter yet, and the newer status would no longer list it as
+        // about to regain its vote.
         let risks = self.status.borrow().risks.clone();
         let image = self.images.borrow().clone();
         let advice = match image {

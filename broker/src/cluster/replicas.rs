@@ -36,7 +36,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use views::Views;
 
-/// The interval between sweeps for publishers that have stopped waiting.
+/// The interval at which the replica task removes the appends whose publishers have stopped
+/// waiting.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 type AppendResult = Result<Appended, AppendError>;
@@ -54,7 +55,8 @@ pub(crate) struct OnlyIf {
 /// A message from another task to the replica task.
 enum ToReplicas {
     /// Appends a publisher's records. `permit` reserves their size in the broker's limit on bytes
-    /// in flight, until the response is sent.
+    /// in flight. The reservation lasts until the response is sent, or until the records are
+    /// written if that happens later.
     Append {
         partition: TopicPartition,
         batch: Batch,
@@ -65,7 +67,7 @@ enum ToReplicas {
     },
     /// Appends batches that are being restored from a backup.
     Restore(restore::Restore),
-    /// Looks up the earlier use of an idempotency key.
+    /// Looks up whether an earlier publish has used an idempotency key.
     FindKey(keys::FindKey),
     /// Confirms that this broker still leads a partition in an epoch.
     Confirm {
@@ -105,7 +107,8 @@ impl ReplicasHandle {
     /// future waits for their acknowledgement.
     ///
     /// # Errors
-    /// See [`AppendError`]. Nothing was appended.
+    /// Returns an [`AppendError`] if the records cannot be queued within `timeout`, or if this
+    /// broker is stopping. In both cases nothing was appended.
     pub(crate) async fn hand_over(
         &self,
         partition: TopicPartition,
@@ -122,8 +125,8 @@ impl ReplicasHandle {
         let (permit, slot) = match (free_permit, free_slot) {
             (Ok(permit), Ok(slot)) => (permit, slot),
             partial => {
-                // At most one of the byte permit and the inbox slot was acquired. Release it,
-                // because `await_capacity` acquires both.
+                // Either the byte permit or the inbox slot was not available. Release the other one
+                // if it was acquired, because `await_capacity` acquires both again.
                 drop(partial);
                 Box::pin(self.await_capacity(bytes, deadline)).await?
             }
@@ -265,7 +268,8 @@ impl ReplicasHandle {
         let _ = self.inbox.send(ToReplicas::Input(Box::new(input))).await;
     }
 
-    /// See [`crate::cluster::broker::Broker::view`].
+    /// Returns a watch channel with the state of this broker's replica of a partition, or `None` if
+    /// this broker has no such replica. See [`crate::cluster::broker::Broker::view`].
     pub(crate) fn view(&self, partition: TopicPartition) -> Option<watch::Receiver<ReplicaView>> {
         self.views
             .read()
@@ -592,7 +596,8 @@ impl ReplicasTask {
             }
             Action::Visible { partition, view } => self.views.set(partition, view),
             Action::AlterIsr(change) => {
-                // If the inbox is full, the request is dropped and the state machine retries.
+                // If the control task's inbox is full, the ISR change request is dropped. The
+                // replica state machine then retries it.
                 let message = ToControl::Input(ControlInput::AlterIsr(change));
                 let _ = self.parts.control.try_send(message);
             }
@@ -640,8 +645,9 @@ impl ReplicasTask {
         // The publisher may have gone away. Its records remain in the log.
         let _ = reply.send(result);
 
-        // With `acks=none`, the response is sent while the records are still in memory, so the
-        // permit is held until they are written.
+        // With `acks=none`, the response is sent before the records are written to disk. Keep the
+        // permit until the write completes, so that the records still count toward the limit on
+        // bytes in flight.
         if let Some(newest) = self.issued
             && newest.0 >= self.next_written
         {

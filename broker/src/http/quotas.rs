@@ -25,7 +25,10 @@ pub(super) struct Refusal {
 /// Also checks the quotas that apply to the topic that the request writes to.
 ///
 /// # Errors
-/// 429, 503 or 507. The request was not processed.
+/// Fails with 503 if this broker has too many connections, with 429 if the tenant exceeds its
+/// connection or publish rate quota, and with 507 if the tenant exceeds its storage quota. If the
+/// cluster has tenants, also fails with 401 or 403 if the caller may not publish to the topic. In
+/// all cases the request was not processed.
 pub(super) fn screen(
     service: &Service,
     cx: &Context,

@@ -8,7 +8,8 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use std::collections::BTreeMap;
 
 impl Conversation {
-    /// Starts a response with the sizes of this broker's replicas.
+    /// Starts to handle a `DescribeLogDirs` request. The response has the sizes of this broker's
+    /// replicas.
     pub(super) fn log_dirs(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = admin::describe_log_dirs(request)?;
         let wanted: Option<BTreeMap<String, Vec<i32>>> = wanted.map(|all| {

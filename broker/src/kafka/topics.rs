@@ -24,7 +24,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Conversation {
-    /// Starts a request for topics or settings.
+    /// Starts to handle a Kafka request that creates or deletes topics, or that describes or
+    /// changes settings.
     pub(super) fn topic_request(
         &self,
         api: Api,
@@ -119,7 +120,8 @@ impl Conversation {
                 service.default_replication_factor(),
                 self.kafka.auto_creates_topics,
             )),
-            // An empty resource name refers to the cluster-wide dynamic broker settings.
+            // An empty resource name refers to the cluster-wide dynamic broker settings. Pubsub
+            // reports none.
             OF_BROKER if name.is_empty() => Ok(Vec::new()),
             OF_BROKER => Err((
                 Code::InvalidRequest,
@@ -213,7 +215,8 @@ async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result
         _ => refused(&error),
     };
     if let Some(id) = topic.id {
-        // Replace the error's message, which would reveal the topic's name.
+        // If the lookup by id fails, replace the error's message, because the message could reveal
+        // the topic's name to a caller that may not see the topic.
         let found = service.topic_to_describe_by_id(cx, id).map_err(|error| {
             (
                 refused(error).0,

@@ -32,8 +32,8 @@ pub(crate) struct Page {
     /// offsets in between hold no records for this reader.
     pub(crate) from: Offset,
     /// The batches that contain the page's records. The first and last batch may also contain
-    /// records outside the page's range. If the read had `exact` set, the batches are in their
-    /// stored format, and their records cannot be iterated.
+    /// records outside the page's range. If the reader requested batches exactly as they are stored
+    /// (the `exact` flag of the read), their records cannot be iterated.
     pub(crate) batches: Vec<Batch>,
     /// The first retained offset.
     pub(crate) log_start: Offset,
@@ -54,7 +54,8 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Builds a page from the `head` and batches that a replica returned.
+    /// Builds a page from a replica's response. `head` has the page's start offset and the
+    /// replica's state, such as its high watermark.
     pub(crate) fn of(
         partition: u32,
         replica: BrokerId,
@@ -148,10 +149,11 @@ impl Page {
         self.batches.iter().map(|batch| batch.bytes().len()).sum()
     }
 
-    /// Removes deleted records from the first batch, for readers that get whole batches.
+    /// Removes the records below the log start from the first batch. Readers that get whole batches
+    /// would otherwise receive these deleted records.
     ///
     /// # Errors
-    /// The batch is corrupt.
+    /// Fails if the first batch is corrupt.
     pub(crate) fn cut_at_log_start(&mut self) -> Result<(), BatchError> {
         if let Some(first) = self
             .batches
@@ -170,7 +172,8 @@ impl Page {
     }
 }
 
-/// A page with an index by offset, so that finding a record does not scan a batch of thousands.
+/// A page with an index of its records by offset. The index finds a record without scanning its
+/// batch, which can hold thousands of records.
 pub(crate) struct Indexed {
     /// The range of offsets that the page covers. If an offset in this range has no record in the
     /// page, that record has been removed from the log.
@@ -215,9 +218,10 @@ impl Indexed {
         Some(self.batches[index].record_at(start))
     }
 
-    /// Returns a copy of the page `empty`, filled with the cached batch that contains the offset
-    /// `empty.from`. `empty` must have watermarks but no batches. Returns `None` if this cached
-    /// page has no such batch, or is outdated.
+    /// Serves a read from this cached page. The argument `empty` must be a page with the
+    /// partition's current watermarks and no batches. Returns a copy of `empty` with the cached
+    /// batch that contains the offset `empty.from`. Returns `None` if this cached page has no such
+    /// batch, or is outdated.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
         let is_valid =
             self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;

@@ -37,11 +37,13 @@ pub(super) struct Appended {
     pub(super) usage: Vec<Usage>,
 }
 
-/// Appends batches to a set of open segments. Each kind of append has its own `Appender`. Once a
-/// segment is closed, it is never appended to again.
+/// Appends batches to a set of open segments. The store has three appenders: one for large writes
+/// that bypass the head, one for batches that are flushed from the head, and one for batches that
+/// are rewritten. Once a segment is closed, it is never appended to again.
 #[derive(Default)]
 pub(super) struct Appender {
-    /// Keyed by the owning topic; `None` is the shared segment.
+    /// The open segments, keyed by the topic that owns the segment. The key `None` is for the
+    /// segment that all other topics share.
     open: BTreeMap<Option<TopicId>, OpenSegment>,
 }
 
@@ -190,7 +192,7 @@ struct OpenSegment {
     file: Arc<SegmentFile>,
     usage: Usage,
     next_row: i64,
-    /// The replicas listed in the segment's table `part`.
+    /// The ids of the replicas that are listed in the segment's SQLite table `part`.
     parts: HashSet<i64>,
     used: Instant,
 }

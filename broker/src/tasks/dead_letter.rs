@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes dead letters until cancelled.
 ///
 /// # Errors
-/// None: failures are retried.
+/// Never fails. A dead letter that cannot be written is retried later.
 pub(crate) async fn run(
     service: Service,
     mut dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
@@ -58,8 +58,8 @@ async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLet
         DeadLetterOutcome::Later
     });
 
-    // A failed send is ignored. It means that the group has a new coordinator, which will request
-    // this dead letter again.
+    // Ignore the error if the reply cannot be sent. In that case the group has a new coordinator,
+    // which will request this dead letter again.
     let _ = reply.send(outcome);
 }
 
@@ -104,9 +104,9 @@ async fn write_dead_letter(
         }
         // This replica does not have the record yet.
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
-        // The record is missing from a compacted topic. If its offset is not below the log start,
-        // compaction removed it, so write a dead letter that reports the removal. Below the log
-        // start, retention removed it.
+        // The record is missing from a compacted topic, but its offset is not below the log start.
+        // It was therefore removed by compaction and not by retention. Write a dead letter that
+        // reports the removal.
         None if topic.entry.config.compact && *offset >= page.log_start => {
             let key = key_at(&reading, dead_letter).await;
             notice(dead_letter, &topic.name, key)
@@ -188,8 +188,8 @@ async fn kafka_form(
     found.map(|(_, form)| Some(form)).ok_or_else(unread)
 }
 
-/// Returns a copy of a record with its failure history in its headers, or `None` if the record is
-/// already in its dead-letter topic.
+/// Builds the dead letter for a failed record: a copy of the record, with headers that describe the
+/// failure. Returns `None` if the record is itself a dead letter in its dead-letter topic.
 fn copy(
     dead_letter: &DeadLetter,
     topic: &TopicName,

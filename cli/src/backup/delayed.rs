@@ -41,7 +41,8 @@ pub(super) struct Waiting {
     due_ms: i64,
     pub(super) place: Location,
     pub(super) records: u32,
-    /// Whether its delivery has begun.
+    /// Whether the delivery of this batch to its target partition has begun and has not finished
+    /// yet.
     is_claimed: bool,
     /// Whether the batch was delivered too late to be in the saved part of its target partition,
     /// that is, at or above the backup's end offset for that partition. Such a batch is saved as
@@ -129,14 +130,16 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads this partition to its end, and returns the first cursor of the next partition.
+    /// Reads this partition of the internal topic to its end. Returns the cursor at which the next
+    /// partition starts, or `None` if no partition follows.
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<Option<u64>, Failure> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
             // The first range in `page.removed` is the trimmed beginning of the log. If that range
-            // extends past the cursor, some records were trimmed before they were read. They may
-            // have recorded the offsets of deliveries, so the end offsets of the target partitions
-            // must be looked up again.
+            // extends past the cursor, some records were trimmed before this backup read them. Such
+            // a record may have stated the offset at which a delayed batch was delivered to its
+            // target partition. Without that offset, the backup cannot tell whether the batch lies
+            // below the partition's saved end offset, so the end offsets must be looked up again.
             if page
                 .removed
                 .first()
@@ -209,8 +212,9 @@ impl Reader<'_> {
     }
 
     /// Keeps reading the internal topic until every delivery that began before the end offsets were
-    /// looked up has finished, or until `DELIVERY_WAIT` has passed. Returns false if a trim has
-    /// invalidated the end offsets in the meantime.
+    /// looked up has finished, or until `DELIVERY_WAIT` has passed. Returns false if the end
+    /// offsets must be looked up again, because the internal topic was trimmed past unread records
+    /// in the meantime.
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;

@@ -19,7 +19,7 @@ const TAG_BYTES: usize = 16;
 pub(super) const OVERHEAD_BYTES: u64 = (HEADER_BYTES + TAG_BYTES) as u64;
 const VARIABLE: &str = "PUBSUB_BACKUP_KEY";
 
-/// The user's key.
+/// The key that the user has supplied to encrypt and decrypt backups.
 pub(super) struct Key(Hmac<Sha256>);
 
 /// Why an object cannot be decrypted.

@@ -181,7 +181,7 @@ fn condition(text: &str) -> Result<Filter, String> {
     })))
 }
 
-/// Changes settings and shows them.
+/// Runs `pubsub group set`: changes a work queue's settings, and prints the result.
 pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     let mut request = WorkSettings::new(args.topic.as_str());
     request.max_attempts = args.max_attempts;

@@ -1,4 +1,4 @@
-//! `pubsub topic purge`.
+//! `pubsub topic purge`: deletes a topic's records, but keeps the topic.
 
 use super::{RETRY_DEADLINE, checked, confirmed};
 use crate::connection::Connection;

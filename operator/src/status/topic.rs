@@ -5,7 +5,8 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::admin::{PartitionDescription, TopicDescription};
 use std::collections::BTreeSet;
 
-/// Returns the part of a status that describes the topic.
+/// Converts the brokers' description of a topic to the status of its `Topic` resource. Status
+/// fields that do not come from the description keep their defaults.
 pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
     let leaders: BTreeSet<u32> = topic
         .partitions
@@ -50,7 +51,7 @@ pub(super) fn worst(topic: &TopicDescription) -> Option<(usize, usize)> {
     sizes.min_by_key(|(isr, replicas)| (*isr, std::cmp::Reverse(*replicas)))
 }
 
-/// Returns the in-sync replicas of a partition whose brokers are up.
+/// Returns those in-sync replicas of a partition that are on a running broker.
 ///
 /// The ISR alone is not enough, because the brokers never shrink it below its minimum size. A
 /// broker that is down can therefore stay in the ISR, and writes then wait for that broker.

@@ -36,7 +36,8 @@ pub enum Rule {
     NoIsrFloor,
     CommitBelowMinIsr,
     UncleanElection,
-    /// A restarted leader keeps its leader epoch. Safe as long as logs are durable.
+    /// A restarted leader keeps its leader epoch. Although this breaks a rule of the protocol, it
+    /// is safe as long as a restart loses nothing from the log.
     ResumeLeaderEpoch,
 }
 
@@ -227,7 +228,8 @@ impl Replication {
         replica.emptied = false;
     }
 
-    /// A follower appends new records, and truncates its log only where it conflicts.
+    /// Lets a follower handle a replication request. The follower appends the new records, and
+    /// truncates its log only where the log conflicts with the leader's.
     fn replicate(&self, state: &mut State, me: usize, message: Message) -> Option<()> {
         let Message::Replicate {
             leader_epoch,

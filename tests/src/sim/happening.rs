@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 pub(crate) enum Happening {
     /// A packet arrives.
     Packet(Packet),
-    /// A connection was refused.
+    /// A broker's connection to `peer` was refused.
     Refused { process: u64, peer: BrokerId },
     /// A replication request (a push) completes. `reply` is `None` if the request timed out.
     PushEnds {
@@ -22,9 +22,9 @@ pub(crate) enum Happening {
         push: u64,
         reply: Option<ReplicateReply>,
     },
-    /// A tick of the control plane is due.
+    /// The timer of the control state machine expires.
     ControlTick { process: u64 },
-    /// A tick of the replicas is due.
+    /// The timer of the replica state machine expires.
     ReplicasTick { process: u64 },
     /// A tick is due for the health monitor and for the state machine that detects whether the
     /// broker is cut off.

@@ -67,7 +67,7 @@ pub struct World {
     pub clients: Clients,
     /// Idempotent producers.
     pub producers: Producers,
-    /// Leadership confirmation requests.
+    /// The simulated requests with which brokers confirm that they still lead a partition.
     pub confirms: Confirms,
     /// Consumers that share partitions.
     pub members: Members,

@@ -87,7 +87,8 @@ const SHOWN_ELSEWHERE: &[(ProblemCode, &str, &str)] = &[
     ),
 ];
 
-/// Like `SHOWN_ELSEWHERE`, for errors of one specific operation.
+/// Errors of one specific operation that are covered by other tests. Each entry has the operation,
+/// the error code, and the file and name of the test.
 const SHOWN_ELSEWHERE_OF: &[(&str, ProblemCode, &str, &str)] = &[
     (
         "POST /groups/{group}/redrive",

@@ -55,7 +55,7 @@ pub struct WorkSettings {
 }
 
 impl WorkSettings {
-    /// Returns a request that changes nothing.
+    /// Returns a request that changes none of the work queue settings for `topic`.
     pub fn new(topic: impl Into<String>) -> Self {
         Self {
             topic: topic.into(),

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The origins whose pages may make changes.
+/// The origins whose web pages may send requests that change the cluster's data or settings.
 #[derive(Clone, Debug, Default)]
 pub struct Origins {
     /// The explicitly allowed origins. `*` allows any origin.
@@ -145,7 +145,8 @@ fn first(list: &str) -> &str {
     list.split(',').next().unwrap_or_default().trim()
 }
 
-/// Returns a parameter of a `Forwarded` header (RFC 7239).
+/// Returns the value of `parameter` in the first entry of a `Forwarded` header (RFC 7239), or an
+/// empty string if the parameter is missing.
 fn forwarded<'a>(header: &'a str, parameter: &str) -> &'a str {
     let mut pairs = first(header)
         .split(';')

@@ -1,4 +1,4 @@
-//! Listing, describing and aborting transactions, for operators.
+//! Listing, describing and aborting transactions, for administrators.
 
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
@@ -9,7 +9,7 @@ use pubsub_core::group::{GroupError, requests};
 use pubsub_core::record::transaction::ProducerEpoch;
 use pubsub_core::wire::error::ProblemCode;
 
-/// The action name in the audit log.
+/// The name under which the audit log records the abort of a transaction.
 pub(super) const ABORT: &str = "transaction.abort";
 
 const UNKNOWN_ID: GroupError = GroupError::Transaction {
@@ -21,7 +21,8 @@ impl Service {
     /// is set, and otherwise only the ids that this broker coordinates.
     ///
     /// # Errors
-    /// 401; 503 while a coordinator is unavailable.
+    /// Fails with 401 if the caller is not authenticated, and with 503 while a coordinator is
+    /// unavailable.
     pub(crate) async fn list_transactions(
         &self,
         cx: &Context,
@@ -42,7 +43,8 @@ impl Service {
     /// the caller may not see.
     ///
     /// # Errors
-    /// 401 or 403; 503 while its coordinator is unavailable.
+    /// Fails with 401 or 403 if the caller may not describe the transactional id, and with 503
+    /// while the id's coordinator is unavailable.
     pub(crate) async fn describe_transaction(
         &self,
         cx: &Context,
@@ -146,8 +148,8 @@ impl Service {
         self.visible_part(cx, description).await.map(Some)
     }
 
-    /// Parses a transactional id. Returns `None` if it cannot exist, because it is invalid or the
-    /// cluster has no transactions yet.
+    /// Parses a transactional id. Returns `None` if the id cannot exist, because it is invalid or
+    /// because the cluster's feature level does not support transactions yet.
     async fn possible_id(&self, id: &str) -> ServiceResult<Option<TransactionalId>> {
         // Wait for the cluster metadata first, because `has_transactions` reads the feature level
         // from it.

@@ -18,11 +18,12 @@ pub type Places = BTreeMap<GroupId, BTreeMap<TopicPartition, Standing>>;
 /// A group's progress in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The offset up to which every record is processed (−1 for none).
+    /// The offset up to and including which the group has processed every record, or −1 if there is
+    /// no such offset.
     pub committed: i64,
     /// The state of the jobs, if the group uses the topic as a work queue.
     pub queue: Option<OpenRecords>,
-    /// Whether that work queue is paused.
+    /// Whether the group's work queue for this topic is paused.
     pub paused: bool,
 }
 
@@ -41,9 +42,10 @@ impl Standing {
             out,
             ..
         } = self.queue.unwrap_or_default();
-        // Count the offsets that the queue has not finished. `finished` also counts transaction
-        // markers and aborted records after the last job, so it may extend beyond the high
-        // watermark in `ends`. Therefore subtract it from `finished_end` if that is higher.
+        // Subtract `finished`, the number of offsets that the queue has finished, from the high
+        // watermark. The finished offsets include transaction markers and aborted records after the
+        // last job, so they may reach beyond the high watermark in `ends`. In that case, subtract
+        // from `finished_end` instead, which is the offset after the highest finished one.
         let unfinished = ends
             .high_watermark
             .max(finished_end)
@@ -71,7 +73,8 @@ impl GroupDescription {
         standings(assigned, &self.committed, &self.working_on, Some(image))
     }
 
-    /// Returns the group's total lag in these partitions, whether or not it has ever read them.
+    /// Returns the group's total lag in the partitions that `ends` lists, including partitions that
+    /// the group has never read.
     pub fn lag<'a>(&self, ends: impl Iterator<Item = &'a PartitionEnds>) -> u64 {
         let known = standings(std::iter::empty(), &self.committed, &self.working_on, None);
         ends.map(|ends| {

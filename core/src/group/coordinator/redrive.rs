@@ -20,7 +20,8 @@ impl Ledgers {
         }
     }
 
-    /// Applies a change and returns its log record. `None` deletes the ledger.
+    /// Applies a change to the redrive ledger `id`, and returns the log record of that change. If
+    /// `change` is `None`, the ledger is deleted.
     fn change(&mut self, id: LedgerId, change: Option<Change>) -> Record {
         let record = records::of_redrive(&id, change.as_ref());
         self.replay(id, change);

@@ -18,7 +18,7 @@ pub struct Committed {
 /// Reads an `OffsetCommit` request: the member, and the next offset to read in each partition.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or contains an invalid value.
 pub fn commit<'a>(
     from: &mut Reader<'a>,
     v: i16,
@@ -80,7 +80,7 @@ pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
 /// Reads the group and the partitions of an `OffsetDelete` request.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or contains an invalid value.
 pub fn delete(from: &mut Reader<'_>) -> Result<(String, Places<()>), Malformed> {
     let group = from.string()?.to_owned();
     let partition = |from: &mut Reader<'_>| Ok((from.i32()?, ()));
@@ -142,11 +142,13 @@ impl Wanted {
         }
     }
 
-    /// Checks that the requesting member and its epoch are current. `group` must include member
-    /// details. Only groups of the consumer protocol are checked.
+    /// Checks that the member that sent the request belongs to the group and has its current epoch.
+    /// `group` must include member details. Only groups that use Kafka's consumer protocol
+    /// (KIP-848) are checked.
     ///
     /// # Errors
-    /// Returns the error code for the whole group.
+    /// Returns `UnknownMemberId` or `StaleMemberEpoch`, which the response must report for the
+    /// whole group.
     pub fn check_member(&self, group: &GroupDescription) -> Result<(), Code> {
         let has_subscribers = group
             .summary
@@ -177,7 +179,7 @@ impl Wanted {
 /// the flag is set, an offset must not be returned while an open transaction is about to change it.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or contains an invalid value.
 pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted>, bool), Malformed> {
     let topics = |from: &mut Reader<'a>| {
         from.list(|from| {
