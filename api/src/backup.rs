@@ -23,7 +23,8 @@ pub const NEXT_OFFSET_HEADER: &str = "x-pubsub-next-offset";
 /// All offsets must be less than this value, because the storage layer encodes an offset in 40
 /// bits.
 pub const OFFSET_END: Offset = (1 << 40) - 1;
-/// The maximum number of batches in one import. Each batch is a row in a single transaction.
+/// The maximum number of batches in one import. The number is limited because the broker stores
+/// each batch as a database row, and writes all of those rows in a single SQLite transaction.
 pub const IMPORT_BATCHES_MAX: usize = 5_000;
 /// The maximum number of ranges of acknowledged jobs that a work queue can have in one partition.
 /// The number is limited because all ranges are written to the log as a single record.
@@ -45,12 +46,14 @@ pub fn split_cursor(cursor: u64) -> (u32, u64) {
     )
 }
 
-/// Returns the cursor for a position in a partition of the internal topic.
+/// Returns the pagination cursor for a position in a partition of the internal topic that is being
+/// exported.
 pub fn cursor(partition: u32, position: u64) -> u64 {
     u64::from(partition) << POSITION_BITS | position
 }
 
-/// Returns the cursor at the start of the next partition, if there is one.
+/// Returns the pagination cursor at the start of the partition that follows `partition` in the
+/// internal topic being exported. Returns `None` if `partition` is the last one.
 pub fn cursor_after(partition: u32) -> Option<u64> {
     Some(cursor(partition + 1, 0)).filter(|next| *next <= CURSOR_MAX)
 }
@@ -247,7 +250,7 @@ impl Progress {
         self
     }
 
-    /// Validates progress that a client sent.
+    /// Validates the consumer progress that a client sent for import.
     ///
     /// # Errors
     /// See [`ImportError`].
@@ -469,7 +472,7 @@ pub struct DelayedImport {
 }
 
 impl DelayedImport {
-    /// Creates a request.
+    /// Creates a request to import delayed records of one partition.
     pub fn new(backup: &str, sequence: u32, delayed: Vec<DelayedBatch>) -> Self {
         Self {
             backup: backup.to_owned(),

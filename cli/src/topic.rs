@@ -224,7 +224,7 @@ pub(crate) struct AlterArgs {
     connection: Connection,
 }
 
-/// A limit; `None` removes it.
+/// A topic's limit as given on the command line. `None` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit(Option<u64>);
 

@@ -24,7 +24,7 @@ pub struct Registry {
     seq: u64,
     entries: BTreeMap<BrokerId, Entry>,
     genesis_voters: Option<Vec<BrokerId>>,
-    /// The last report of a controller, and when it arrived.
+    /// The last list of live brokers that a controller reported, and when it arrived.
     membership: Option<(Membership, Mono)>,
 }
 
@@ -54,7 +54,7 @@ pub enum Registered {
 }
 
 impl Registered {
-    /// Returns whether the map changed.
+    /// Returns whether the registration changed the registry's list of brokers.
     pub fn changed(&self) -> bool {
         match self {
             Self::Added | Self::Updated | Self::TakenOver { .. } => true,
@@ -84,7 +84,7 @@ pub enum RegisterError {
 pub struct Listed {
     /// The broker's last registration.
     pub endpoint: DiscoveryEndpoint,
-    /// Milliseconds since that registration.
+    /// The time since the broker's last registration, in milliseconds.
     pub silent_ms: Mono,
     /// Whether `silent_ms` exceeds [`STALE_AFTER_MS`].
     pub stale: bool,
@@ -102,7 +102,8 @@ impl Registry {
         }
     }
 
-    /// Stores `report` if it comes from a serving controller. Returns the most recently stored
+    /// Stores `report`, the controller's list of live brokers, if its sender is serving (it is
+    /// registered, has a controller and has a working disk). Returns the most recently stored
     /// report, unless that report has expired.
     pub fn exchange_membership(
         &mut self,
@@ -150,7 +151,8 @@ impl Registry {
         Ok(outcome)
     }
 
-    /// Returns the map that is sent to brokers.
+    /// Returns the registry's list of brokers and their addresses, in the form that is sent to
+    /// brokers.
     pub fn map(&self) -> DiscoveryMap {
         DiscoveryMap {
             instance: self.instance,

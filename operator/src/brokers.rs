@@ -32,16 +32,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-/// The capacity of the task's request queue. Further callers wait for space.
+/// The capacity of the request queue of the task that observes topics on the brokers. When the
+/// queue is full, further callers wait for space.
 const ASKS_MAX: usize = 512;
 /// The maximum number of topics to request individually. If more topics are needed, the list of all
 /// topics is requested instead.
 const SINGLE_MAX: usize = 4;
 /// How long information about the brokers themselves is cached.
 const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
-/// How long a failure is cached and returned to new callers.
+/// How long the error of a failed request to the brokers is cached and returned to new callers.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
-/// The number of groups that are requested concurrently.
+/// The number of consumer groups whose status is requested concurrently.
 const GROUPS_AT_ONCE: usize = 8;
 /// The maximum number of groups to request in one call of `Brokers::groups`.
 const GROUPS_MAX: usize = 1_000;
@@ -151,10 +152,11 @@ impl Brokers {
         self.client.admin().patch_topic(topic, change, &guard).await
     }
 
-    /// Deletes a topic that `owner_uid` owns, and returns whether it existed.
+    /// Deletes a topic that `owner_uid` owns, and returns whether the topic existed.
     ///
     /// # Errors
-    /// `TOPIC_OWNED`, or `TOPIC_NOT_EMPTY` with `if_empty`. See also [`CallError`].
+    /// `TOPIC_OWNED` if the topic has another owner. `TOPIC_NOT_EMPTY` if `if_empty` is set and the
+    /// topic has records. See also [`CallError`].
     ///
     /// # Cancel safety
     /// Same as [`Brokers::create`].
@@ -176,8 +178,8 @@ impl Brokers {
         }
     }
 
-    /// Releases a topic if `owner` owns it. The topic stays assigned to the owner's namespace.
-    /// `home` is the operator's namespace.
+    /// Removes the owner of a topic, if that owner is `owner`. The topic stays assigned to the
+    /// owner's namespace. `home` is the operator's namespace.
     ///
     /// # Errors
     /// Same as [`Brokers::set_owner`].
@@ -279,7 +281,8 @@ fn known_lags(answer: Result<GroupStatus, CallError>) -> Vec<(String, String, i6
     known.collect()
 }
 
-/// Aggregates (topic, group, partition lag) tuples by topic.
+/// Summarizes (topic, group, partition lag) tuples by topic. Each summary has the number of groups,
+/// the highest lag of any partition, and the group with that lag.
 fn by_topic(lags: impl Iterator<Item = (String, String, i64)>) -> BTreeMap<String, GroupsStatus> {
     let mut worst: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
     for (topic, group, lag) in lags {

@@ -50,7 +50,8 @@ impl<K: Ord + Clone> Queue<K> {
         Some(key)
     }
 
-    /// Marks a pass as finished.
+    /// Marks the running pass of `key` as finished. A failed pass increments the object's count of
+    /// consecutive failures, and a successful pass resets it.
     pub fn done(&mut self, key: &K, failed: bool) {
         self.running.remove(key);
         if failed {

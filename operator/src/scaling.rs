@@ -80,7 +80,8 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     }
 }
 
-/// Runs one pass, and returns how long to wait before the next one.
+/// Reconciles the brokers' StatefulSet once, and returns how long to wait before the next
+/// reconciliation.
 async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<Duration> {
     // Read the StatefulSet before the ConfigMap, so that the operator cannot overwrite the
     // StatefulSet after Helm has taken back its management. Helm changes the ConfigMap first and

@@ -31,7 +31,7 @@ const OTHER_UNITS: &[&str] = &[
 /// The name suffixes of histogram samples.
 const PARTS: &[&str] = &["_bucket", "_sum", "_count"];
 
-/// Returns the problems in a metrics exposition.
+/// Returns the violations of Prometheus conventions in the metrics text `text`.
 fn faults(text: &str) -> Vec<String> {
     let mut helped = BTreeSet::new();
     let mut kinds = BTreeMap::new();

@@ -49,8 +49,9 @@ impl Marks {
             .map_or(offset, |(_, end, _)| *end)
     }
 
-    /// Returns the number of redriven dead letters in `offsets`. The result is an upper bound if
-    /// `offsets` covers only part of a range that includes other queues' records.
+    /// Returns the number of redriven dead letters in `offsets`. A redriven range can include
+    /// records of other work queues that share the dead-letter topic. If `offsets` covers only part
+    /// of such a range, the result is an upper bound.
     pub fn count(&self, offsets: Range<Offset>) -> u64 {
         let spans = self
             .ending_after(offsets.start)
@@ -98,12 +99,13 @@ impl Marks {
         )
     }
 
-    /// Drops the ranges that lie wholly below a log's start.
+    /// Drops the redriven ranges that lie wholly below `log_start`, the first offset that the
+    /// dead-letter partition retains.
     pub fn drop_below(&mut self, log_start: Offset) {
         self.0.retain(|(_, end, _)| *end > log_start);
     }
 
-    /// Drops the offsets at or after `log_end`.
+    /// Removes the offsets at or after `log_end` from the redriven ranges.
     pub fn cut_at(&mut self, log_end: Offset) {
         self.0.retain(|(start, ..)| *start < log_end);
         for (start, end, count) in self.0.iter_mut().filter(|(_, end, _)| *end > log_end) {

@@ -56,7 +56,8 @@ pub enum Detail {
 }
 
 impl Detail {
-    /// Returns the explanation of `TOPIC_EXISTS`.
+    /// Returns the `detail` field of a `TOPIC_EXISTS` error, in the format that older clients
+    /// expect.
     pub fn topic_exists(topic: String, message: String) -> Self {
         Self::Topic {
             error: ErrorCode::TopicExists,

@@ -76,7 +76,8 @@ pub struct TransactionTopic {
 }
 
 impl TransactionTopic {
-    /// Describes the partitions of a topic.
+    /// Creates the entry for one topic of a transaction. `partitions` are that topic's partitions
+    /// in the transaction.
     pub fn new(topic: String, partitions: Vec<u32>) -> Self {
         Self { topic, partitions }
     }
@@ -100,7 +101,8 @@ pub struct HangingTransaction {
 }
 
 impl HangingTransaction {
-    /// Describes a hanging transaction.
+    /// Creates the description of a hanging transaction, which is open in a partition although no
+    /// coordinator knows it.
     pub fn new(
         topic: String,
         partition: u32,

@@ -20,8 +20,8 @@ pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
         (Refused::Member(MemberError::Coordinator(GroupError::Transaction { cause })), _) => {
             transactions::code_of(*cause, api, v)
         }
-        // After `NotEnoughReplicas`, clients retry the Produce request without discarding their
-        // cached metadata.
+        // For Produce, report an unavailable coordinator as `NotEnoughReplicas`. After that error,
+        // clients retry the request without discarding their cached metadata.
         (_, Code::CoordinatorNotAvailable) if api == Api::Produce => Code::NotEnoughReplicas,
         // Of the error codes for outdated group membership, only `IllegalGeneration` is not fatal
         // for a producer. After that code, the producer aborts the transaction and the

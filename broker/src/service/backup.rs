@@ -22,7 +22,8 @@ use std::time::Duration;
 /// How long an import waits for the in-sync replicas.
 const COMMIT_WAIT: Duration = Duration::from_secs(20);
 
-/// How long another broker may take to respond.
+/// How long to wait for the response to an export or import request that was forwarded to another
+/// broker.
 const FORWARD_WAIT: Duration = Duration::from_secs(25);
 
 /// How long an export waits for a new leader to commit the records that the previous leader
@@ -35,7 +36,8 @@ pub(crate) fn success() -> Change {
     Change::RecordBackup(crate::clock::trusted_ms())
 }
 
-/// Rejects an export that would be incomplete.
+/// Rejects an export if this broker has not registered with the controller yet, because the export
+/// could then be incomplete.
 async fn allow_export(service: &Service) -> ServiceResult<()> {
     service.image().await?;
     // Until this broker has registered with the controller, its metadata may lack some topics and
@@ -56,8 +58,9 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.user_topic(cx, name).await
 }
 
-/// Returns whether a topic's entries may be included in the caller's export. `sees` is checked
-/// first, so that no denials are logged for topics that the caller cannot even see.
+/// Returns whether a topic's entries may be included in the caller's export. The method first
+/// checks whether the caller may see the topic at all, and only then checks the read permission.
+/// This avoids logging denials for topics that the caller cannot even see.
 fn may_read(who: &Principal, topic: &str) -> bool {
     who.sees(topic) && who.may(Action::Read, What::Topic(topic)).is_ok()
 }

@@ -26,7 +26,8 @@ const COVERAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// The means of contacting the other brokers.
+/// The client and addresses with which a broker that has a corrupt volume contacts the other
+/// brokers.
 pub(crate) struct Rejoin {
     pub(crate) peers: PeerClient,
     pub(crate) endpoints: Endpoints,

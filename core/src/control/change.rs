@@ -71,7 +71,8 @@ pub(super) fn changed(
         return None;
     }
 
-    // The new `part_epoch` invalidates ISR requests that were based on the old entry.
+    // Increment `part_epoch`, the version of the partition's entry. This invalidates requests to
+    // change the ISR that were based on the old entry.
     next.part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition,
@@ -79,7 +80,8 @@ pub(super) fn changed(
     })
 }
 
-/// Returns the replica that should lead: the first one that is in sync and alive.
+/// Returns the replica that should lead: the first in-sync replica whose broker is active (alive
+/// and not draining) and is not in `without`.
 pub(super) fn candidate(
     image: &Image,
     entry: &PartitionEntry,
@@ -94,7 +96,8 @@ pub(super) fn candidate(
     replicas.find(|id| is_available(id) && is_in_sync(id))
 }
 
-/// Gives a partition another leader, or none, in the next leader epoch (R4).
+/// Gives a partition another leader, or none, and increments the leader epoch. The increment
+/// ensures that each epoch has at most one leader (invariant R4).
 pub(super) fn lead(entry: &mut PartitionEntry, leader: Option<BrokerId>) {
     entry.leader = leader;
     entry.leader_epoch = LeaderEpoch(entry.leader_epoch.0 + 1);

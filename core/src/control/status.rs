@@ -16,14 +16,17 @@ pub struct Status {
     pub leading: bool,
     /// Whether this broker is running an election.
     pub electing: bool,
-    /// Whether this process is registered and not fenced in the applied image.
+    /// Whether the image that this broker has applied shows this broker process as registered and
+    /// not fenced.
     pub registered: bool,
-    /// The position of the applied image.
+    /// The position (controller epoch and version) of the newest image that this broker has
+    /// applied.
     pub applied: At,
     /// Whether this broker is waiting to become a voter again after its volume was replaced. The
     /// broker reports itself as not ready meanwhile.
     pub awaits_vote: bool,
-    /// The current risks to the cluster.
+    /// The conditions that currently put the cluster at risk, such as full disks and voters that
+    /// have lost their vote.
     pub risks: Risks,
     /// Counters for `/stats`.
     pub counters: Counters,
@@ -47,16 +50,17 @@ pub struct Counters {
     pub heartbeats_received: u64,
     /// The number of times that this broker started following a different controller.
     pub controller_changes: u64,
-    /// Brokers that this broker fenced as controller because they timed out.
+    /// The number of times that this broker, as the controller, fenced another broker because that
+    /// broker timed out.
     pub failures_detected: u64,
     /// The duration of the last election that this broker won, in milliseconds. It is measured from
-    /// the first probe to the commit of the new epoch's first image.
+    /// the start of the first election round to the commit of the new epoch's first image.
     pub last_election_ms: u64,
-    /// Images that this broker committed as controller.
+    /// The number of images that this broker committed as the controller.
     pub images_committed: u64,
 }
 
-/// The risks to a cluster, as one broker sees them.
+/// The conditions that put a cluster at risk, as one broker sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Risks {

@@ -52,7 +52,7 @@ struct Args {
     /// The `pubsub` program that runs the brokers.
     #[arg(long)]
     program: PathBuf,
-    /// Rounds of 26 s each.
+    /// The number of measurement rounds. Each round takes 26 seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The noisy tenant's quota, bytes per second.

@@ -34,7 +34,8 @@ impl Cluster {
         self.slow_syncs(id, HANG);
     }
 
-    /// Removes a broker's sync delay. Syncs that are currently being delayed continue too.
+    /// Removes a broker's sync delay. This also releases any syncs that are currently being
+    /// delayed.
     pub fn restore_syncs(&self, id: u32) {
         self.slow_syncs(id, Duration::ZERO);
     }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The time within which the cluster must fully recover after all faults have ended, in
-/// milliseconds (V1).
+/// milliseconds. A recovered cluster has a controller, leaders and full ISRs again (invariant V1).
 pub const HEAL_MS_MAX: u64 = 10_000;
 /// The longest time that a recovered cluster may take to acknowledge one publish, in milliseconds.
 pub const CONVERGE_MS: u64 = 3_000;
@@ -311,10 +311,11 @@ impl World {
         }
     }
 
-    /// Creates a topic through the current controller, retrying for up to 15 s.
+    /// Creates a topic through the current controller, retrying for up to 15 seconds.
     ///
     /// # Errors
-    /// [`Stop`] if an invariant broke, or V1 if it could not be created.
+    /// [`Stop`] if an invariant was violated. Failing to create the topic in time violates the
+    /// invariant that the cluster recovers after faults (V1).
     pub fn create_topic(
         &mut self,
         name: &str,
@@ -401,10 +402,11 @@ impl World {
     }
 
     /// Publishes with `acks=all` through the leader and waits for the acknowledgement, retrying for
-    /// up to `ms`.
+    /// up to `ms` milliseconds.
     ///
     /// # Errors
-    /// [`Stop`] if an invariant broke, or V1 if it was not acknowledged in time.
+    /// [`Stop`] if an invariant was violated. A publish that is not acknowledged in time violates
+    /// the invariant that the cluster recovers after faults (V1).
     pub fn publish_acked(&mut self, partition: TopicPartition, ms: u64) -> Flow<u64> {
         match self.publish_until(partition, ms)? {
             Some(offset) => Ok(offset),
@@ -440,7 +442,8 @@ impl World {
     }
 
     /// Ends all faults and starts all stopped brokers. Then checks that the cluster recovers in
-    /// time, keeps every acknowledged record, and accepts new records (V1, R1).
+    /// time and accepts new records (invariant V1), and that it has kept every acknowledged record
+    /// (invariant R1).
     ///
     /// # Errors
     /// [`Stop`] if any of these checks fails.
@@ -589,8 +592,8 @@ impl World {
         })
     }
 
-    /// Returns whether a partition's last in-sync replica was on a lost volume. This can happen if
-    /// the topic was created before the loss was detected.
+    /// Returns whether a partition has no in-sync replica left because volumes were lost. This can
+    /// happen to a topic that was created on a lost volume before the loss was detected.
     fn is_lost(&self, entry: &PartitionEntry, min_isr: u32) -> bool {
         entry.isr.is_empty() && self.volumes_lost >= min_isr.max(1)
     }

@@ -615,7 +615,8 @@ impl World {
     }
 }
 
-/// Returns a batch of two records.
+/// Returns a transactional Kafka batch of two identical records. Their value is derived from the
+/// ticket `value`.
 fn batch_of(producer: ProducerEpoch, sequence: i32, value: Ticket) -> Batch {
     let producer = Producer {
         id: producer.id.cast_signed(),

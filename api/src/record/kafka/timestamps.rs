@@ -20,8 +20,9 @@ impl Batch {
             && u16::from_be_bytes(be(&self.bytes, ATTRIBUTES_AT)) & LOG_APPEND_TIME != 0
     }
 
-    /// Marks a Kafka batch so that [`Batch::placed`] replaces the producer's timestamps. Other
-    /// batches are unchanged, because they only have the leader's timestamp.
+    /// Marks a Kafka batch so that its records get the log append time instead of the producer's
+    /// timestamps. [`Batch::placed`] later fills in that time. Batches in other formats are
+    /// unchanged, because they only have the leader's timestamp.
     #[must_use]
     pub fn with_append_time(self) -> Self {
         if !self.has_kafka_header() {

@@ -111,8 +111,8 @@ impl Published {
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)
     }
 
-    /// Saves the endpoints and keys by replacing the file atomically and durably. Otherwise, a
-    /// crash could bring back a key that the issuer has removed. This function blocks on file IO.
+    /// Saves the endpoints and keys. The file is replaced atomically and durably, so that a crash
+    /// cannot bring back a key that the issuer has removed. This function blocks on file IO.
     pub(super) fn save(&self, file: &Path) -> std::io::Result<()> {
         let temporary = file.with_extension("new");
         let mut new = std::fs::File::create(&temporary)?;

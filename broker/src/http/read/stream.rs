@@ -99,7 +99,7 @@ async fn answer(app: App, name: String, call: Call) -> ServiceResult<Response> {
     open(app, topic, wanted, call).await
 }
 
-/// Streams one partition without a committed offset.
+/// Streams one partition to an anonymous reader. No committed offset is read or written.
 ///
 /// # Errors
 /// 422 for an invalid `Last-Event-ID`, 503 if too many streams are open.
@@ -175,7 +175,8 @@ async fn open(
     )))
 }
 
-/// Returns the next events as soon as there are any, or `None` when the broker stops.
+/// Returns the stream's next server-sent events as soon as there are any, or `None` when the broker
+/// stops.
 async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
     while let Some(event) = follower.next().await? {
         let Follower {
@@ -283,7 +284,8 @@ mod tests {
     use pubsub_core::ids::TopicId;
     use uuid::Uuid;
 
-    /// Generates valid ids, plausible but malformed ids, and any bytes that a header may hold.
+    /// Generates values for the `Last-Event-ID` header: valid event ids, plausible but malformed
+    /// ids, and any bytes that a header may hold.
     fn ids() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             "([0-9]{1,3}:-?[0-9]{1,3},?){0,6}(@[0-9a-g]{0,9})?",

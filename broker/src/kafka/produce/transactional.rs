@@ -25,8 +25,9 @@ pub(super) type Unverified = HashMap<TopicPartition, (LeaderEpoch, Producer)>;
 /// be appended, or the error that rejects all of the batches.
 pub(super) type Verdict = Result<Verified, Produced>;
 
-/// Returns the transaction number, if any, that must be sent to the leader with a transactional
-/// batch.
+/// Returns the transaction number that must be sent to the leader with a transactional batch for
+/// the partition `at`. The number lets the leader open the transaction in that partition. Returns
+/// `None` if the transaction is already open there.
 pub(super) fn number_for(
     verdict: &Verdict,
     at: TopicPartition,
@@ -94,8 +95,8 @@ impl Conversation {
             refused(code, why)
         });
 
-        // After these errors the client resends the rejected batches. Remember those batches, so
-        // that later batches are not appended before them.
+        // After `NotEnoughReplicas` or `ConcurrentTransactions`, the client resends the rejected
+        // batches. Remember those batches, so that later batches are not appended before them.
         let will_be_resent = verdict.as_ref().is_err_and(|refusal| {
             matches!(
                 refusal.code,

@@ -25,7 +25,7 @@ const GROUP_BYTES_MAX: usize = GROUP_BYTES + LINK_BODY_BYTES_MAX + HEAD_BYTES;
 const METHOD: &str = "LINK";
 const METHOD_IN_TLS: &str = "LINK-TLS";
 
-/// The signing state of one end of a link.
+/// The state with which one end of a link signs or verifies groups of frames.
 pub(crate) struct Groups {
     key: Option<PeerSecret>,
     /// The key that signs the first group on a TLS link. Later groups on that link need no
@@ -34,7 +34,7 @@ pub(crate) struct Groups {
     count: u64,
 }
 
-/// A group that has an invalid signature or is too long.
+/// The error for a group of frames that has an invalid signature or is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer does not have the cluster secret")]
 pub(crate) struct Forged;
@@ -62,14 +62,16 @@ impl Groups {
         }
     }
 
-    /// Appends a placeholder for a group's header, and returns its position.
+    /// Begins a group of frames by appending a placeholder for the group's header to `out`. Returns
+    /// the position of the placeholder.
     pub(super) fn begin(out: &mut BytesMut) -> usize {
         let start = out.len();
         out.extend_from_slice(&[b'0'; HEAD_BYTES]);
         start
     }
 
-    /// Completes and signs the group whose header is at `start`. An empty group is removed.
+    /// Completes and signs the group of frames whose header is at position `start` in `out`. An
+    /// empty group is removed.
     pub(super) fn end(&mut self, start: usize, out: &mut BytesMut) {
         let length = out.len() - start - HEAD_BYTES;
         if length == 0 {
@@ -91,11 +93,12 @@ impl Groups {
         self.count += 1;
     }
 
-    /// Removes the first group from `input` and returns its frames. Returns `None` if the group is
-    /// incomplete.
+    /// Removes the first group of frames from `input` and returns those frames. Returns `None` if
+    /// the group is incomplete.
     ///
     /// # Errors
-    /// [`Forged`]: the link must be closed.
+    /// [`Forged`] if the group has an invalid signature or is too long. The caller must then close
+    /// the link.
     pub(crate) fn take(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, Forged> {
         let Some(mut head) = input.get(..HEAD_BYTES) else {
             return Ok(None);

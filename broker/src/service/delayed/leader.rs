@@ -19,7 +19,9 @@ use tokio::sync::oneshot;
 pub(super) const TASK_WAIT: Duration = Duration::from_secs(7);
 
 impl Service {
-    /// Returns the encoded response to a query: see [`pubsub_core::peer`].
+    /// Serves a query about the delayed records of `topic`. This broker must lead `source`, which
+    /// is a partition of the internal delay topic. Returns the response in the encoding of
+    /// [`pubsub_core::peer`].
     ///
     /// # Errors
     /// 503 if nothing was done; 504 if records may have been cancelled; 507 if a cancellation

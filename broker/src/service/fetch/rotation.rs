@@ -216,10 +216,12 @@ struct Share {
 }
 
 impl Reading<'_> {
-    /// Like [`Reading::each`], for a reader that can skip the partitions that cannot be read now.
+    /// Reads the partitions of `cursors` like [`Reading::each`], but returns an error if none of
+    /// them could be read. Partitions that cannot be read now do not fail the call as long as
+    /// another partition can be read.
     ///
     /// # Errors
-    /// Fails if no partition could be read, or there was no memory.
+    /// Fails if no partition could be read, or if no memory was available for the response.
     pub(crate) async fn pages(
         &self,
         cursors: Vec<Cursor>,
@@ -228,11 +230,11 @@ impl Reading<'_> {
         self.each(cursors, until).await.unless_failed()
     }
 
-    /// Like [`Reading::pages`], for one partition. Returns its page, the size limit of the
-    /// response, and the lease.
+    /// Like [`Reading::pages`], for one partition. Returns the partition's page, the size limit of
+    /// the response, and the lease on the memory that is reserved for the response.
     ///
     /// # Errors
-    /// Fails if the partition could not be read, or there was no memory.
+    /// Fails if the partition could not be read, or if no memory was available for the response.
     pub(crate) async fn leased_page(
         &self,
         cursor: Cursor,
@@ -248,7 +250,8 @@ impl Reading<'_> {
         Ok((page, bytes_max, lease))
     }
 
-    /// Returns the page of one partition, for a caller that needs little memory or has reserved it.
+    /// Returns the page of one partition, without reserving memory. The caller must either have
+    /// reserved the memory or read only a small amount.
     ///
     /// # Errors
     /// 503 if no replica serves the partition after brief retries; 404 if the topic was deleted.
@@ -472,8 +475,9 @@ impl Reading<'_> {
             match result {
                 Ok(mut page) => {
                     // Keep the reader's previous start offset. The watermark request may have
-                    // started past a range of offsets without records, but only a read of records
-                    // may advance the reader past that range.
+                    // started at a later offset, to skip a range that has no records. That must not
+                    // move the reader: only a request that reads records may advance the reader
+                    // past the range.
                     if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
                         page.from = before.from;
                     }
@@ -646,8 +650,9 @@ impl Reading<'_> {
 
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
-            // Do not retry if a Kafka client (`self.exact`) may read only from this broker, or if
-            // the error is not transient. A Kafka client looks up the leader and retries by itself.
+            // For a Kafka client (`self.exact`), stop retrying in two cases: the client may read
+            // only from this broker, or the error is not transient. A Kafka client looks up the
+            // leader and retries by itself.
             slot.is_final = self.exact && (self.only_here || error.0.status != 503);
             slot.is_exhausted = true;
         }

@@ -22,7 +22,8 @@ fn sent_at(base: Offset, ms: i64) -> Batch {
         .placed(base, LeaderEpoch(1), 1_700_000_000_000)
 }
 
-/// Writes one batch for each timestamp. The last twenty stay in the head.
+/// Opens a store and writes one batch for each timestamp. The last twenty batches stay in the head,
+/// where the store keeps new small batches. The earlier batches are moved into segments.
 async fn filled(dir: &Path, timestamps: &[i64]) -> Opened {
     let opened = open_small(config(dir)).unwrap();
     for (index, ms) in timestamps.iter().enumerate() {

@@ -17,8 +17,9 @@ const CANDIDATES_MAX: usize = 16;
 /// The maximum number of times that one search skips a partition because shifting it would
 /// unbalance the partition's topic. After that, the search accepts any partition.
 ///
-/// The limit matters if many partitions are pinned. Every possible shift may then unbalance some
-/// topic, and searching for a harmless shift each time would take quadratic time.
+/// The limit matters if many partitions are pinned, which means that they were placed manually and
+/// must not move. Every possible shift may then unbalance some topic, and searching for a harmless
+/// shift each time would take quadratic time.
 const PASSED_OVER_MAX: usize = 1_000_000;
 
 /// Balances the number of replicas or leaderships (as selected by `role`) per broker. Considers

@@ -109,7 +109,7 @@ fn zones_of(image: &Image, replicas: &[BrokerId]) -> usize {
         .len()
 }
 
-/// Runs a rebalance to its end, and checks every move. Returns the result and the number of
+/// Runs a rebalance to its end, and checks every move. Returns the final image and the number of
 /// replicas that were copied.
 fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize) {
     let mut image = request(image, Rebalance::Start);
@@ -153,8 +153,8 @@ fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize)
     panic!("the rebalance does not end");
 }
 
-/// Returns how much the live brokers differ in their numbers of replicas and of leaders for these
-/// topics.
+/// Returns two differences between the live brokers, counting only these topics: the highest minus
+/// the lowest number of replicas, and the highest minus the lowest number of leaderships.
 fn spread<'a>(
     image: &Image,
     topics: impl Iterator<Item = &'a std::sync::Arc<TopicEntry>>,

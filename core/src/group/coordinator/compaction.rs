@@ -36,7 +36,7 @@ impl LogSize {
         }
     }
 
-    /// Counts a record of the log.
+    /// Adds the size of one log record to the tracked size of the log.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.bytes += size(key, value);
     }

@@ -1,10 +1,10 @@
 //! Members that use Kafka's consumer protocol (KIP-848). A single heartbeat joins all of a member's
 //! topics, and reports the partitions that the member still reads.
 //!
-//! A partition is released in two steps. First, the coordinator omits the partition from the
-//! assignment in a response. Then the member omits the partition from a later heartbeat. The second
-//! step alone does not prove a release, because a member also omits assigned partitions that it has
-//! not started to read yet (G1).
+//! A partition must never have two owners (invariant G1), so it is released in two steps. First,
+//! the coordinator omits the partition from the assignment in a response. Then the member omits the
+//! partition from a later heartbeat. The second step alone does not prove a release, because a
+//! member also omits assigned partitions that it has not started to read yet.
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
@@ -15,7 +15,8 @@ use crate::limits::GROUP_RECORD_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The session timeout, in milliseconds. Clients of this protocol do not choose it.
+/// The session timeout, in milliseconds. In Kafka's consumer protocol, clients do not choose their
+/// session timeout.
 pub(in crate::group) const SESSION_MS: u64 = 45_000;
 /// The special member epoch that a static member sends to leave the group temporarily and keep its
 /// partitions.
@@ -61,7 +62,8 @@ fn of_topic(partitions: &Partitions, topic: TopicId) -> impl Iterator<Item = u32
 }
 
 impl Membership {
-    /// Returns the name of the subscriber that has this member id.
+    /// Returns the name and state of the member that has this member id and uses Kafka's consumer
+    /// protocol.
     pub(in crate::group) fn subscriber(&self, id: &str) -> Option<(&ConsumerId, &Subscriber)> {
         let (name, member) = self
             .kafka
@@ -74,8 +76,8 @@ impl Membership {
         Some(self.subscriber(id.as_str())?.1.subscription.clone())
     }
 
-    /// Handles a heartbeat. The member is removed if it does not fit in the group's log record, or
-    /// if another process has taken over its membership in a topic.
+    /// Handles a heartbeat. The member is removed if it would make the group's state too large for
+    /// one log record, or if another process has taken over its membership in a topic.
     pub(in crate::group) fn heartbeat(
         &mut self,
         now: Mono,

@@ -8,8 +8,9 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The maximum number of error texts in one list of one record. Without this limit, the errors of
-/// all open jobs might not fit in a batch, because JSON escaping can make each text 1.5 KiB long.
+/// The maximum number of error texts in each of the lists `dying` and `errors` of one log record.
+/// Without this limit, the errors of all open jobs might not fit in a batch, because JSON escaping
+/// can make each text 1.5 KiB long.
 const ERRORS_PER_RECORD: usize = 250;
 
 /// The value of a `q/<group>/<topic id>/<partition>` record. Remaining wait times are stored as
@@ -20,11 +21,13 @@ pub(in crate::group) struct Changes {
     /// Whether this record holds the full state and replaces all earlier records.
     #[serde(rename = "all", skip_serializing_if = "std::ops::Not::not")]
     whole: bool,
-    /// The number of the last delivery, if the other fields do not imply it.
+    /// The delivery number of the queue's most recent delivery of a job. Each delivery gets a new,
+    /// higher number. Set only in a record that holds the full state. In other records, the
+    /// delivery numbers of the listed jobs imply it.
     #[serde(rename = "n", skip_serializing_if = "Option::is_none")]
     deliveries: Option<u64>,
-    /// The number of the queue's first delivery. Set only in a record that holds the full state.
-    /// Brokers of older versions ignore this field and `skipped`.
+    /// The delivery number of the queue's first delivery of a job. Set only in a record that holds
+    /// the full state. Brokers of older versions ignore this field and `skipped`.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
     /// Two running totals of skipped records: those that the filter excluded, and those that are
@@ -38,8 +41,9 @@ pub(in crate::group) struct Changes {
     /// the first job's delivery number, and the attempt number that the jobs share.
     #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
     out: Vec<(Offset, u64, u64, u32)>,
-    /// Jobs waiting for a retry: offset, delivery number, attempts, remaining wait in milliseconds,
-    /// and whether the job must be delivered on its own.
+    /// Jobs waiting for a retry. Each tuple holds the offset, the delivery number, the number of
+    /// attempts, the remaining wait in milliseconds, and whether the job must be redelivered in a
+    /// response without other jobs.
     #[serde(rename = "w", skip_serializing_if = "Vec::is_empty")]
     waiting: Vec<(Offset, u64, u32, u64, bool)>,
     /// Jobs waiting to be dead-lettered. Each tuple holds the offset, the delivery number, the
@@ -117,7 +121,8 @@ impl Changes {
 }
 
 impl Queue {
-    /// Returns the changes since the previous call.
+    /// Returns the log records that store this queue's changes since the previous call. If the
+    /// queue has no log record yet, they store its full state.
     pub(in crate::group) fn take_changes(&mut self, now: Mono) -> Vec<Changes> {
         if self.changed.is_empty() && self.finished.is_empty() {
             return vec![];
@@ -173,14 +178,15 @@ impl Queue {
         all.with_errors(self.open.iter())
     }
 
-    /// Applies a log record that was written `age_ms` milliseconds ago. Deadlines are stored as if
-    /// the current time were 0, until [`Queue::begin`] adds the real time.
+    /// Applies a log record that was written `age_ms` milliseconds ago. During the replay, the
+    /// jobs' deadlines are computed as if the current time were 0. [`Queue::begin`] adds the real
+    /// time after the replay.
     pub(in crate::group) fn replay(&mut self, changes: Changes, age_ms: u64) {
         let mut before = BTreeMap::new();
         if changes.whole {
             before = std::mem::take(&mut self.open);
-            // Records written by older versions lack the number of the first delivery. If the queue
-            // has had any delivery, use 0 as that number.
+            // Log records from older releases lack `first_delivery`. For such a record, use 0 as
+            // the number of the first delivery if the queue has delivered any job.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
             *self = Self {
                 first_delivery: changes.first_delivery.or(unknown),
@@ -224,9 +230,9 @@ impl Queue {
             }
         }
 
-        // If a job has no error message now, restore the message that it had before this full-state
-        // record. Some messages are stored in follow-up records, and the coordinator may have
-        // failed before it wrote them.
+        // Some error messages of a full-state record are stored in follow-up records, and the
+        // coordinator may have failed before it wrote those. So if a job has no error message now,
+        // restore the message that it had before this full-state record.
         for (offset, earlier) in before {
             if let Some(open) = self
                 .open

@@ -25,8 +25,8 @@ impl Queue {
         self.held >= WORK_HELD_MAX || self.is_full()
     }
 
-    /// Returns whether the scan has not yet reached some open records, whose keys are therefore
-    /// unknown.
+    /// Returns whether some open jobs (delivered but not finished) have records that the scan has
+    /// not reached yet. The keys of those jobs are unknown.
     fn has_unknown_keys(&self) -> bool {
         !self.caught_up && self.open.range(self.seen..).next().is_some()
     }
@@ -34,13 +34,16 @@ impl Queue {
     /// Returns the timestamp up to which this partition's unfinished records have been scanned, so
     /// that their keys are known. Returns `None` if there is no such timestamp.
     ///
-    /// In all partitions, keyed records that are newer than this timestamp are held back. The
-    /// reason is that this partition may still have an older, unscanned record with the same key.
+    /// Adding partitions to a topic moves some keys to other partitions. This partition may
+    /// therefore hold an older, unscanned record with the same key as a record in another
+    /// partition. To keep each key in order, all partitions hold back keyed records that are newer
+    /// than the returned timestamp.
     ///
     /// In two cases, the result is `u64::MAX` and nothing is held back:
     /// - The scan has reached the end of the log. It has then seen all records that were published
     ///   before partitions were added to the topic.
-    /// - The scan is stalled, and the topic is not known to have gained partitions (`grown`).
+    /// - The scan is stalled, and the topic is not known to have gained partitions (`grown` is
+    ///   false).
     ///
     /// `crowded` means that the coordinator has no memory for more records, which can stall the
     /// scan.
@@ -106,8 +109,9 @@ impl Queue {
         self.begun = true;
     }
 
-    /// Counts the records in `ranges` that are neither finished nor open. Excluding those records
-    /// ensures that a repeated scan does not count a record twice.
+    /// Counts the records in `ranges` that are neither finished nor open (delivered but not
+    /// finished). Finished and open records are excluded so that a repeated scan does not count a
+    /// record twice.
     fn count_new(&self, ranges: &[(Offset, Offset)]) -> u64 {
         let count = |(from, end): &(Offset, Offset)| {
             let from = self.floor.max(*from);
@@ -134,7 +138,9 @@ impl Queue {
         self.unreachable = true;
     }
 
-    /// Returns whether this queue was added to its topic after the last [`Queue::reset_peek`].
+    /// Returns whether this partition's queue was created or imported after the last
+    /// [`Queue::reset_peek`]. If so, the scans of all of the topic's partitions must restart, to
+    /// keep records with the same key in order.
     pub(in crate::group) fn is_new(&self) -> bool {
         !self.attached
     }

@@ -254,10 +254,13 @@ impl Entry {
             return Err(Fenced);
         }
 
-        // Abort the open transaction, which increments the epoch. This request is applied again
-        // after the abort markers are written. If the running producer sent the request, storing
-        // its epoch in `previous` makes that second attempt count as a retry. If a new producer
-        // sent it, `current` is `None`, so `previous` is cleared and the old producer stays fenced.
+        // Abort the open transaction, which increments the epoch. This request is applied a second
+        // time after the abort markers are written.
+        //
+        // `current` is the id and epoch that the request carries. If the running producer sent the
+        // request, storing `current` in `previous` makes the second application count as a retry.
+        // If a new producer sent it, `current` is `None`, so `previous` is cleared and the old
+        // producer stays fenced.
         if self.state == State::Ongoing {
             self.decide(FORCED_ABORT);
             self.previous = current;

@@ -133,7 +133,8 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
         // The broker does not read the body of an ApiVersions request, so there is nothing to
-        // decode. Return the text that the tests expect.
+        // decode. Return `orders`, because a test expects every decoded request to contain that
+        // name.
         Api::ApiVersions => Ok(text("orders")),
     }
 }
@@ -189,7 +190,8 @@ fn write(
     }
 }
 
-/// Returns a request of every API and version, with its header.
+/// Returns one encoded request, with its header, for every API and version. Every array in a
+/// request has `times` identical elements.
 fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
     let request = |api: Api, v: i16, flexible: bool| {
         let mut head = Writer::bare();

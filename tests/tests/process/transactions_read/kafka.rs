@@ -1,4 +1,5 @@
-//! `Fetch`, `ListOffsets` and `DeleteRecords`.
+//! Tests how Kafka's `Fetch`, `ListOffsets` and `DeleteRecords` requests behave on logs that
+//! contain transactions.
 
 use super::{CLUSTER, Log, WAIT_MAX, offsets, settings};
 use anyhow::ensure;
