@@ -23,7 +23,8 @@ pub(crate) struct Load {
 pub(crate) enum Work {
     /// Publish as fast as the system acknowledges.
     Publish(Shape),
-    /// Publish this many records per second, while a consumer waits for them.
+    /// Publish this many records per second, and measure how long they take to reach a waiting
+    /// consumer.
     Latency(u32),
     /// Read records that were published before.
     CatchUp(Backlog),
@@ -49,7 +50,7 @@ pub(crate) enum Shape {
     Spread(u32),
 }
 
-/// The records of a catch-up read.
+/// The records that are published in advance for a `Work::CatchUp` workload to read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backlog {
     /// Records in each partition; a multiple of `batch`.
@@ -108,7 +109,7 @@ impl Load {
         ]
     }
 
-    /// Returns every load, in the order of the tables.
+    /// Returns all workloads, in the order in which they appear in the result tables.
     pub(crate) fn all() -> Vec<Self> {
         let tool = |name, bytes| Self {
             protocol: Protocol::Kafka,

@@ -74,7 +74,7 @@ const BACKOFF_MS_MAX: u64 = 500;
 const RETRY_MS: u64 = 100;
 /// The interval at which a pending ISR change request is resent.
 const ISR_RESEND_MS: u64 = 500;
-/// A member that has lagged for this long is removed from the ISR.
+/// A follower that has lagged behind the leader for this many milliseconds is removed from the ISR.
 const LAG_MS: u64 = 2_000;
 const LAG_CHECK_MS: u64 = 500;
 /// If more than this many milliseconds pass between two steps, this broker is assumed to have been
@@ -117,13 +117,14 @@ pub struct StoredReplica {
     /// The batches of idempotent producers that are remembered in order to detect retries, in log
     /// order.
     pub producers: Vec<ProducerBatch>,
-    /// The tracked batches of transactions, in log order.
+    /// The transactional batches that the store still tracks (see `ReplicaWrite::resolved`), in log
+    /// order.
     pub transactions: Vec<TransactionBatch>,
     /// The stored results of publishes that had an idempotency key, which are used to detect
     /// retries.
     pub receipts: Vec<StoredReceipts>,
-    /// How far this log has been verified against a leader's log, as last persisted. The default if
-    /// nothing was persisted.
+    /// The last persisted record of how far this log is known to match a leader's log. It is
+    /// `Verified::default()` if none was persisted.
     pub verified: Verified,
 }
 
@@ -171,10 +172,12 @@ pub struct ReplicaWrite {
     /// The idempotency key receipts to store. The store keeps a receipt until it is listed in
     /// `removed_receipts`, even if its batch or the whole replica is deleted.
     pub receipts: Vec<StoredReceipts>,
-    /// The ids of receipts to delete. They may belong to any replica.
+    /// The ids of the idempotency key receipts to delete. They may belong to any replica, not only
+    /// to the one that this write changes.
     pub removed_receipts: Vec<u64>,
-    /// If set, the new value of [`StoredReplica::verified`], which must be stored in the same
-    /// commit. It is set about once per leader epoch.
+    /// If set, the new value of [`StoredReplica::verified`], which records how far this log is
+    /// known to match a leader's log. The value must be stored in the same commit as the rest of
+    /// this write. It is set about once per leader epoch.
     pub verified: Option<Verified>,
     /// The leader epoch after this write.
     pub leader_epoch: LeaderEpoch,
@@ -200,7 +203,8 @@ impl ReplicaWrite {
         }
     }
 
-    /// Like [`Self::remember`], but for transactional batches.
+    /// Updates `known` according to this write, like [`Self::remember`]. Here `known` lists the
+    /// transactional batches that a store tracks for the partition.
     pub fn remember_transactions(&self, known: &mut Vec<TransactionBatch>) {
         if self.delete || self.reset_to.is_some() {
             known.clear();
@@ -221,8 +225,8 @@ pub enum Role {
     Leader,
     /// Replicates the leader's log.
     Follower,
-    /// The replica exists on disk, but the image does not assign it to this broker, or this process
-    /// is not registered yet.
+    /// The replica exists on disk, but is not in use. Either the image does not assign the replica
+    /// to this broker, or the controller has not registered this broker process yet.
     Offline,
 }
 
@@ -244,11 +248,14 @@ pub struct ReplicaView {
     /// this offset may have been acknowledged to a producer. It can exceed the high watermark at
     /// the start of a leader epoch.
     pub acked_end: Offset,
-    /// The offset that the next record gets. The log before it may not be synced yet.
+    /// The offset that the next record gets. The records below this offset may not all be synced to
+    /// disk yet.
     pub log_end: Offset,
     /// On the leader, the offset up to which each follower's log is known to match.
     pub followers: BTreeMap<BrokerId, Option<Offset>>,
-    /// See [`ReplicaView::last_stable`] and [`ReplicaView::visible_end`].
+    /// The state of the partition's transactions. [`ReplicaView::last_stable`] and
+    /// [`ReplicaView::visible_end`] use it to compute how far readers of committed records may
+    /// read.
     #[serde(skip)]
     pub transactions: TransactionsView,
 }
@@ -261,7 +268,8 @@ pub struct Replicas {
     /// A clock that does not advance while this process is paused.
     steady: u64,
     image: Option<Arc<Image>>,
-    /// This process's broker epoch. Set while the image registers this process.
+    /// The broker epoch that the controller assigned to this process when it registered. `None`
+    /// unless the current image lists this process as registered.
     registered: Option<BrokerEpoch>,
     storage_healthy: bool,
     reserve_available: bool,
@@ -277,14 +285,15 @@ pub struct Replicas {
     published_at: Option<Mono>,
     gathered: BTreeMap<TopicPartition, appends::Gathered>,
     rounds: rounds::Rounds,
-    /// The wall-clock time at which `now` was 0, in milliseconds since the Unix epoch, as of the
-    /// last flush.
+    /// The wall-clock time at which `now` was 0, in milliseconds since the Unix epoch. Adding `now`
+    /// gives the timestamp for new records. Each `Input::Flush` updates this value.
     wall: i64,
     writes: writes::Writes,
     timers: timers::Timers,
     lag_at: Option<Mono>,
     persist_at: Option<Mono>,
-    /// The ISR members whose lag is being timed.
+    /// The followers in the ISR whose lag timer is running, each with its partition. A follower
+    /// that lags for too long is removed from the ISR.
     behind: BTreeSet<(TopicPartition, BrokerId)>,
     /// Partitions whose high watermark is ahead of the persisted one.
     moved: BTreeSet<TopicPartition>,
@@ -296,7 +305,8 @@ pub struct Replicas {
     /// The partitions that this broker leads and whose state changed in this step. Their high
     /// watermark, pending acknowledgements and ISR are updated at the end of the step.
     touched: BTreeSet<TopicPartition>,
-    /// Links that must be checked for data to send in this step.
+    /// The brokers whose replication links may have data to send. These links are checked at the
+    /// end of this step.
     busy: BTreeSet<BrokerId>,
     /// The replicas whose `ReplicaView` has changed, and must be published to readers at the end of
     /// this step.
@@ -448,14 +458,16 @@ impl Replicas {
         earliest.unwrap_or(self.now + IDLE_MS)
     }
 
-    /// Returns the visible state of one replica.
+    /// Returns the state of this broker's replica of `partition`, as it is published to readers.
+    /// Returns `None` if there is no such replica.
     pub fn view(&self, partition: TopicPartition) -> Option<ReplicaView> {
         self.replicas
             .get(&partition)
             .map(|replica| replica.view(self.rules))
     }
 
-    /// Returns the version of the applied image, once that image registers this process.
+    /// Returns the version of the applied image. Returns `None` until an applied image lists this
+    /// broker process as registered.
     pub fn image_at(&self) -> Option<At> {
         self.image
             .as_ref()
@@ -511,9 +523,10 @@ impl Replicas {
         acknowledged
     }
 
-    /// Completes a step and returns its actions. Work is batched per partition and per link.
+    /// Completes a step and returns its actions. The work that the step's input caused is done
+    /// here, once for each changed partition and once for each link with data to send.
     fn finish(&mut self) -> Vec<Action> {
-        // Update the high watermarks first, because new batches are appended only after earlier
+        // Update the high watermarks first, because new batches may be held back until the earlier
         // batches are committed. After appending, repeat the update for the partitions that
         // received new batches.
         let acknowledged = self.settle_touched();

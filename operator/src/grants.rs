@@ -95,8 +95,8 @@ impl Grants {
         }
     }
 
-    /// Reconciles all Grants once. Until the tenants are known, only the operator's namespace is
-    /// handled.
+    /// Reconciles all `Grant` objects once. `tenancy` is `None` until the tenants are known. In
+    /// that case, only the objects in the operator's own namespace are reconciled.
     async fn pass(&self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
         let home = &self.home;
         let none = Tenancy::default();

@@ -73,10 +73,10 @@ pub struct Seen<'a> {
     pub observed: Option<&'a Observed>,
     /// The outcome of the pass.
     pub outcome: &'a Outcome,
-    /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
-    /// known to have no groups, the count is zero.
+    /// The status of the consumer groups that read the topic, or `None` if it is unknown. If the
+    /// topic is known to have no groups, this is `Some` with a `count` of zero.
     pub groups: Option<&'a GroupsStatus>,
-    /// Time of the pass.
+    /// The time of this reconciliation pass.
     pub now: Timestamp,
 }
 
@@ -190,7 +190,7 @@ pub enum Differs {
     Facts,
 }
 
-/// Compares two statuses.
+/// Returns how the new status `now` differs from the previous status `before`.
 pub fn compare(before: Option<&TopicStatus>, now: &TopicStatus) -> Differs {
     let Some(before) = before else {
         return Differs::Facts;

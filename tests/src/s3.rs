@@ -145,10 +145,11 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Starts a gate, which runs as long as the test's runtime.
+    /// Starts the proxy in front of `server`. The proxy forwards `uploads` chunk uploads, and then
+    /// behaves as `then` specifies. It runs as long as the test's runtime.
     ///
     /// # Panics
-    /// When it cannot listen.
+    /// If the proxy cannot listen on a port.
     pub async fn start(server: &Server, uploads: usize, then: Then) -> Self {
         let listener = TcpListener::bind(ports::free()).await.expect("a free port");
         let state = Arc::new(watch::Sender::new(State {
@@ -167,7 +168,8 @@ impl Gate {
         Self { address, state }
     }
 
-    /// Returns whether a client has attempted more uploads than the gate allows.
+    /// Returns whether a client has attempted more uploads than this proxy is configured to
+    /// forward.
     pub fn is_reached(&self) -> bool {
         self.state.borrow().reached
     }

@@ -31,10 +31,11 @@ impl Conversation {
                 let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else {
                     return Ok(None);
                 };
-                // Clients of the outside port do not send the current leader epoch, so the request
-                // may reach a former leader that does not know the requested epoch. Limit the
-                // requested epoch to that leader's epoch. Otherwise the response would be "unknown
-                // epoch", which makes the client reset its offset.
+                // Clients of the outside port (those that can reach only one broker address) do not
+                // send the current leader epoch. Their request may therefore reach a former leader
+                // that does not know the requested epoch. Limit the requested epoch to that
+                // leader's epoch. Otherwise the response would be "unknown epoch", which makes the
+                // client reset its offset.
                 let epoch = if only_here {
                     epoch
                 } else {
@@ -131,8 +132,9 @@ async fn look_up(
     only_here: bool,
 ) -> Result<Option<(Offset, Option<i64>, LeaderEpoch)>, Code> {
     let ends = view.ends();
-    // Until its high watermark has caught up, a new leader does not know how many records the
-    // previous leader delivered to consumers (KIP-207).
+    // A new leader's high watermark may at first be lower than the previous leader's. Until it has
+    // caught up, the new leader does not know up to which offset consumers have already read, so it
+    // must not report an end offset (KIP-207).
     let knows_end = ends.high_watermark >= ends.acked_end;
     match spec {
         OffsetSpec::Earliest if only_here => {

@@ -329,7 +329,8 @@ impl Kafka {
             return Ok(sent);
         }
 
-        // Some brokers cannot read Kafka's batch format yet, so convert the batch to Pubsub's.
+        // Some brokers of the cluster may not be able to read Kafka's batch format yet, so convert
+        // the batch to Pubsub's own format.
         sent.plain_of_kafka(true)
             .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
@@ -365,10 +366,12 @@ fn code_of(error: &AppendError) -> Code {
         AppendError::OutOfOrder { .. } | AppendError::Duplicate => Code::OutOfOrderSequenceNumber,
         AppendError::ProducerFenced { .. } => Code::InvalidProducerEpoch,
         AppendError::NotInTransaction => Code::InvalidTxnState,
-        // Only HTTP publishes have idempotency keys.
+        // These two errors concern idempotency keys. They cannot occur here, because only HTTP
+        // publishes have such keys.
         AppendError::KeyReused | AppendError::Repartitioned => Code::InvalidRequest,
         AppendError::StorageFull => Code::KafkaStorageError,
-        // Clients retry after `RequestTimedOut`.
+        // Report these temporary failures as `RequestTimedOut`, because clients retry after that
+        // error code.
         AppendError::Overloaded
         | AppendError::TooManyDelayed
         | AppendError::TimedOut

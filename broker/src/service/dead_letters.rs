@@ -57,7 +57,8 @@ pub(crate) async fn require_destination(
     group: &GroupId,
 ) -> ServiceResult<()> {
     let name = topic.name.as_str();
-    // Records of a dead-letter topic are never dead-lettered again.
+    // The default dead-letter topic can be used if its name is short enough. A topic that is itself
+    // a dead-letter topic needs none, because its records are never dead-lettered again.
     if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
         return Ok(());
     }
@@ -110,8 +111,8 @@ pub(crate) async fn dead_letter_topic(
     }
 }
 
-/// Requires the permissions for copying a group's failed records to another topic: to read them,
-/// and to publish to that topic.
+/// Checks that the caller may copy a group's failed records to the topic `to`. The caller needs
+/// permission to consume `topic` in that group, and to publish to `to`.
 pub(super) fn may_redirect(
     cx: &Context,
     topic: &str,

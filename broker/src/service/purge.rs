@@ -23,7 +23,7 @@ const ACTION: &str = "topic.purge";
 /// The maximum number of partitions of one topic that are purged concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
 /// The extra time, after the request's deadline, to wait for a leader's response. This value is
-/// also the timeout for asking another broker to drop its cached pages.
+/// also the timeout for asking another broker to drop its cached records.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 
 impl Service {
@@ -245,9 +245,9 @@ impl Service {
             acked_end,
             ..
         } = led.ok_or_else(|| no_leader(partition))?;
-        // Confirm that this broker is still the leader, and then wait until its high watermark
-        // covers the acknowledged records. The high watermark can be too low on a former leader,
-        // and on a leader that has only just taken over.
+        // The high watermark can be too low on a former leader, and on a leader that has only just
+        // taken over. So confirm that this broker is still the leader, and then wait until its high
+        // watermark covers all acknowledged records.
         let timeout = deadline.saturating_duration_since(Instant::now());
         if !self
             .broker
@@ -307,8 +307,9 @@ impl Service {
         Some(found.ok()?.ok()?.clone()).filter(leads)
     }
 
-    /// Instructs the brokers that have no replica of the partition to drop their cached pages of
-    /// it. These brokers do not learn the new log start, and would otherwise deliver deleted jobs.
+    /// Instructs the brokers that have no replica of the partition to drop the partition's records
+    /// from their caches. These brokers do not learn the new log start, and would otherwise deliver
+    /// deleted records as jobs.
     async fn drop_cached(&self, partition: TopicPartition) {
         let Some(image) = self.broker.image() else {
             return;
@@ -320,7 +321,7 @@ impl Service {
         let others = image
             .live_brokers()
             .filter(|id| !entry.replicas.contains(id));
-        // Errors are ignored. If a broker does not respond, its cached pages soon expire anyway.
+        // Errors are ignored. If a broker does not respond, its cached records soon expire anyway.
         join_all(others.map(|id| self.query_peer::<()>(id, &request, PEER_WAIT))).await;
     }
 }

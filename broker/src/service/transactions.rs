@@ -62,7 +62,8 @@ impl Service {
     }
 
     /// Like [`Service::has_transactions`], but waits briefly for the feature to be enabled. The
-    /// wait is needed because a new cluster does not have the feature enabled yet.
+    /// wait is needed because a new cluster starts without the feature, and enables it only after
+    /// startup.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
         let is_enabled = self
@@ -177,8 +178,8 @@ impl Service {
         Ok(verified)
     }
 
-    /// Commits a group's offsets in the open transaction, after checking with the coordinator that
-    /// the group belongs to it.
+    /// Commits a group's offsets in the open transaction. First checks with the transaction's
+    /// coordinator that the group is part of the transaction.
     pub(crate) async fn commit_in_transaction(
         &self,
         cx: &Context,
@@ -244,7 +245,8 @@ impl Service {
         }
     }
 
-    /// Serves a request that a producer has addressed to its coordinator.
+    /// Sends a producer's request to the coordinator of its transactional id. If another broker is
+    /// the coordinator and `forward` is false, fails with `Refused::NotCoordinator` instead.
     async fn serve_producer<R>(
         &self,
         id: &TransactionalId,
@@ -255,8 +257,9 @@ impl Service {
         Ok(self.transact(id, request, forward).await?)
     }
 
-    /// Sends a request to the coordinator of a transactional id. During an upgrade, it fails as if
-    /// the coordinator were unavailable, so that clients retry until the upgrade is complete.
+    /// Sends a request to the coordinator of a transactional id. If transactions are not enabled
+    /// yet because the cluster is being upgraded, this method fails as if the coordinator were
+    /// unavailable. Clients then retry until the upgrade is complete.
     async fn transact<R>(
         &self,
         id: &TransactionalId,
@@ -268,7 +271,8 @@ impl Service {
         }
         let reply = ask_with(&self.broker, request, forward).await;
 
-        // Log the cause, because most Kafka responses have no field for an error message.
+        // The transaction hit one of the coordinator's limits. Log which one, because most Kafka
+        // responses have no field for an error message.
         if let Err(error @ GroupError::Transaction { cause }) = &reply
             && matches!(
                 cause,

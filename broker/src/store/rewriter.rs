@@ -22,7 +22,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// Interval between checks for deleted batches.
+/// The interval at which the rewriter checks for disk space that deleted batches still occupy in
+/// segments. A blocked flush of the head is retried at the same interval.
 const TICK: Duration = Duration::from_secs(1);
 /// While new records are being written, each step of copying is followed by a pause of this many
 /// times the step's duration.

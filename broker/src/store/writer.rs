@@ -142,7 +142,8 @@ impl Writer {
                 ..
             } = committer;
 
-            // A new segment is entered in the catalog before its file is created.
+            // If the appender needs a new segment, it calls this closure to add the segment to the
+            // catalog before it creates the segment's file.
             let register_segment = || Ok(head.commit(connection, catalog::register)?);
             let prepared = appender.prepare(&self.shared, &direct, register_segment);
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Number of bytes read at a time to compute a checksum.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Writes one file.
+/// Writes one file of a backup, and computes its length and checksum.
 pub(super) struct FileWriter {
     path: PathBuf,
     file: BufWriter<File>,

@@ -255,7 +255,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the partitions that have not reached the requested start offset.
+    /// Returns the partitions that are to be read from `offset`, but whose end offset is still
+    /// below `offset`.
     fn too_short(&self, offset: Offset, ends: &BTreeMap<u32, Offset>) -> Vec<u32> {
         let begins_there = |partition: &u32| self.consumer.position(*partition) == offset;
         let short = ends
@@ -392,7 +393,8 @@ impl<'a> Session<'a> {
         self.reader_is_gone || is_closed()
     }
 
-    /// Returns the command's result after the user has interrupted it.
+    /// Returns the command's result after the user has interrupted it. The interruption is a
+    /// failure only if `--max` or `--until-end` was given.
     pub(super) fn interrupted(&self) -> Result<(), Failure> {
         match self.args.max {
             Some(max) => {

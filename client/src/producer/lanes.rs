@@ -23,7 +23,8 @@ const PARTITIONS_TRUSTED: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Lane {
     next: Sequence,
-    /// Whether a request was sent whose outcome is unknown.
+    /// Whether the outcome of the last request is unknown, so that its records may or may not have
+    /// been stored.
     uncertain: bool,
 }
 
@@ -56,8 +57,9 @@ impl Lane {
                 },
             };
         }
-        // The flag stays set until `stored` or `refused` records the outcome. If the caller is
-        // cancelled before that, the next call sees the flag and starts a new epoch.
+        // `uncertain` stays set until `stored` or `refused` records the outcome. If the caller is
+        // cancelled before that, the next call of `begin` finds `uncertain` set and starts a new
+        // producer epoch.
         self.uncertain = true;
         self.next
     }
@@ -68,7 +70,8 @@ impl Lane {
         self.uncertain = false;
     }
 
-    /// Marks the records as definitely not stored, so that their sequence is reused.
+    /// Records that the batch that was sent was definitely not stored. The next batch then reuses
+    /// its sequence number.
     pub(super) fn refused(&mut self) {
         self.uncertain = false;
     }

@@ -78,8 +78,9 @@ impl Transport {
         )
     }
 
-    /// Calls `handler`, in addition to logging, when an address turns out to lead to another
-    /// cluster. Only the first handler that is set is used.
+    /// Sets a function that is called with a warning message when a broker address turns out to
+    /// belong to another cluster. The warning is logged as well. Only the first call of this method
+    /// has an effect.
     pub fn on_warning(&self, handler: fn(&str)) {
         self.warning_handler.get_or_init(|| handler);
     }
@@ -89,9 +90,9 @@ impl Transport {
         let is_due = self.with_cluster(|cluster| {
             let is_wanted = match self.reach {
                 Reach::Discovers => true,
-                // Run discovery only if the client has already learned an address, for example from
-                // a response that named the leader. A learned address cannot be used until
-                // discovery has fetched the cluster id.
+                // With `Reach::Known`, fetch the list of brokers only if the client has already
+                // learned a broker address, for example from a response that named the leader. Such
+                // an address cannot be used until that fetch has returned the cluster id.
                 Reach::Known => cluster.version() > 0,
                 Reach::One => false,
             };
@@ -184,7 +185,8 @@ impl Transport {
         Ok(response)
     }
 
-    /// Records a failed connection, and returns what it means for the request.
+    /// Records that the connection to `broker` failed. Returns a failure that states whether the
+    /// request may have reached the broker.
     pub(super) fn disconnected(&self, broker: &str, error: &reqwest::Error) -> Failure {
         self.with_cluster(|cluster| cluster.disconnected(broker));
         lost(broker, error)

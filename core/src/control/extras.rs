@@ -18,8 +18,8 @@ use crate::wire::admin::{Partitioner, TopicCreation, TopicPatch};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The options of a request in addition to its [`TopicPatch`]. The controller applies them after
-/// the settings, in the same commit.
+/// The options of a topic change that are sent separately from its [`TopicPatch`]. The controller
+/// applies them after the settings in the patch, in the same commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
     /// The new partitioner.
@@ -42,7 +42,8 @@ pub struct Extras {
     pub only_id: Option<TopicId>,
 }
 
-/// Distinguishes `null` from a missing field.
+/// Deserializes a field so that `null` becomes `Some(None)`. A missing field stays `None`, so the
+/// two cases can be distinguished.
 fn given<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
@@ -109,7 +110,8 @@ impl Extras {
 }
 
 impl Change {
-    /// Creates a change of a topic.
+    /// Creates a request to change a topic. Moves the three settings that brokers of release 0.3.0
+    /// expect in `Extras` out of `change` and into that struct.
     pub fn topic(name: TopicName, owner_uid: Option<String>, mut change: TopicChange) -> Self {
         let extras = match &mut change {
             TopicChange::Create { request, .. } => {

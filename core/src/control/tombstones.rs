@@ -20,8 +20,8 @@ use std::sync::Arc;
 const KEPT: usize = 1_000;
 
 impl Control {
-    /// Proposes an image without the tombstones that are no longer needed, if there are many.
-    /// Returns whether it was committed immediately.
+    /// If the image has more than `KEPT` tombstones, proposes a new image without the tombstones
+    /// that are no longer needed. Returns whether a new image was committed immediately.
     pub(super) fn forget_deleted(&mut self, now: Mono) -> bool {
         let Role::Leading(leading) = &mut self.election.role else {
             return false;
@@ -60,8 +60,8 @@ impl Control {
     }
 }
 
-/// Returns the version that every broker has applied, or `None` if a broker is down. Drained
-/// brokers that are down are ignored.
+/// Returns the newest image version that every broker has applied, or `None` if a broker is down.
+/// Drained brokers that are down are ignored.
 fn obeyed_by_all(image: &Image, applied: &BTreeMap<BrokerId, At>) -> Option<u64> {
     let mut least = image.at.version;
     for (id, entry) in &image.brokers {

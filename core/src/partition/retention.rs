@@ -1,5 +1,5 @@
-//! Retention. The leader decides where a log starts, and the start is never above the high
-//! watermark (T1).
+//! Retention. The leader decides where a log starts. It never moves the log start above the high
+//! watermark, so only committed records are deleted (T1).
 
 use super::Replicas;
 use super::replica::Replica;

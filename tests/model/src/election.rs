@@ -16,7 +16,7 @@ mod state;
 /// Selects the protocol rule that a variant of the model deliberately breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Nothing is weakened.
+    /// The correct protocol, with no rule broken.
     Correct,
     NoMajority,
     PromiseNotPersisted,
@@ -28,11 +28,11 @@ pub enum Rule {
     AmnesiacVoter,
     VoterReplacedInOneStep,
     CandidateSurvivesAccept,
-    /// Disables rule F1: a voter that accepts another broker's image stays a candidate in that
-    /// epoch. Rule F2 still holds, so the voter's vote goes to the broker that proposed the image.
+    /// Disables the rule that a voter stops being a candidate in an epoch when it accepts another
+    /// broker's image (F1). The voter's vote still goes to the broker that proposed the image (F2).
     WithoutF1,
-    /// Disables rule F2: a voter that accepts another broker's image does not give its vote to that
-    /// broker. Rule F1 still holds, so the voter stops being a candidate in that epoch.
+    /// Disables the rule that a voter that accepts another broker's image gives its vote to that
+    /// broker (F2). The voter still stops being a candidate in that epoch (F1).
     WithoutF2,
     /// A promise is made to a broker id instead of a volume.
     PromiseNamesBroker,
@@ -82,7 +82,7 @@ fn is_majority(of: Volumes, set: Volumes) -> bool {
 }
 
 impl Election {
-    /// Returns a rule set for `count` voters, without faults.
+    /// Returns a model with `count` voters and no faults. `epochs` and `versions` bound the search.
     pub fn new(rule: Rule, count: u8, epochs: u8, versions: usize) -> Self {
         Self {
             rule,
@@ -142,8 +142,9 @@ impl Election {
         has(self.voters_of(&voter.accepted), volume) && (self.may_promise(voter) || old)
     }
 
-    /// Returns the initial voters of a new cluster, or `None` unless every broker id has promised.
-    /// Founding a cluster needs all founders rather than a majority.
+    /// Returns the initial voters of a new cluster. Returns `None` unless every broker id has
+    /// promised its vote to the candidate `me`, because creating a cluster needs all initial voters
+    /// rather than a majority.
     fn founders(&self, me: Volume, grants: Volumes) -> Option<Volumes> {
         let mut chosen = BTreeMap::from([(self.ids[usize::from(me)], me)]);
         for volume in (0..)
@@ -321,7 +322,8 @@ impl Election {
         if !self.may_accept(voter) || (epoch < voter.epoch && !self.is(Rule::NoEpochFence)) {
             return None;
         }
-        // Another cluster's image is refused.
+        // Reject an image of another cluster. Two images belong to different clusters if their
+        // first changes differ.
         if self.founding && !voter.accepted.is_empty() && voter.accepted[0] != image[0] {
             return None;
         }

@@ -32,7 +32,8 @@ pub struct Run {
     pub longest_of_each_ms: BTreeMap<usize, Ms>,
     /// The longest period in which no publisher got an acknowledgement.
     pub longest_of_all_ms: Ms,
-    /// The pauses that each measured fault caused.
+    /// For each measured fault, how long publishers went without an acknowledgement. A fault is
+    /// measured if it has a `kind`.
     pub costs: Vec<Cost>,
     /// For each kind of fault, the percentiles of the longest time that any single publisher went
     /// without an acknowledgement, between a fault and the next fault.
@@ -131,7 +132,7 @@ impl Run {
         }
     }
 
-    /// Returns one line for the terminal.
+    /// Returns a one-line summary of the run, for printing to the terminal.
     pub fn line(&self) -> String {
         let acked = self.operations["publishes"]
             .get("acked")
@@ -202,7 +203,7 @@ pub struct Report {
     pub build: &'static str,
     /// The factor by which all timeouts were multiplied.
     pub timeout_scale: u32,
-    /// The seed that was given.
+    /// The random seed that was passed to `pubsub-chaos`.
     pub seed: u64,
     /// How publishers retried requests whose outcome was unknown.
     pub retry: String,
@@ -232,7 +233,7 @@ impl Report {
         }
     }
 
-    /// Returns how many rules were broken.
+    /// Returns the total number of rule violations in all runs.
     pub fn violations(&self) -> usize {
         self.runs.iter().map(|run| run.violations.len()).sum()
     }

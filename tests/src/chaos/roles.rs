@@ -49,7 +49,8 @@ impl Way {
 /// Kills of such a broker are counted separately.
 const ROLES: [Role; 3] = [Role::Leader, Role::Controller, Role::Follower];
 
-/// Kills each role `times` times with each of the two signals.
+/// Kills a broker in each of the `ROLES` `times` times with SIGKILL, and then as many times with
+/// SIGTERM.
 pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
     let mut done: BTreeMap<(Way, Role), usize> = BTreeMap::new();
     let mut moved: BTreeMap<(Way, Role), Vec<Ms>> = BTreeMap::new();

@@ -28,8 +28,8 @@ async fn get(space: &Space, name: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&found)?)
 }
 
-/// Waits until `Ready` has the given reason for the current spec and `fits` accepts the status.
-/// Returns the object.
+/// Waits until the `Ready` condition of a Subscription has the given reason for the current spec,
+/// and `fits` returns true for its status. Returns the object.
 async fn until(space: &Space, name: &str, reason: &str, fits: impl Fn(&Value) -> bool) -> Value {
     eventually(
         &format!("{name} is {reason}"),

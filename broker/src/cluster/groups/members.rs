@@ -27,8 +27,8 @@ enum Message {
     Assignment(MemberId, i32, Responder<Assignment>),
 }
 
-/// A handle to the task, which exits when the last handle is dropped. See [`Request`] for the
-/// operations.
+/// A handle to the task that owns the state of Kafka group members. The task exits when the last
+/// handle is dropped. See [`Request`] for the operations.
 #[derive(Clone)]
 pub(crate) struct Members(mpsc::Sender<Message>);
 

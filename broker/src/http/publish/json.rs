@@ -18,7 +18,7 @@ use std::fmt;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NewRecord<'a> {
     pub(crate) key: Option<Cow<'a, [u8]>>,
-    /// Empty, or the text of a JSON object.
+    /// The record's headers as the text of a JSON object, or empty if there are none.
     pub(crate) headers: Cow<'a, [u8]>,
     /// How the value is interpreted.
     pub(crate) kind: ValueKind,
@@ -166,8 +166,8 @@ fn check_foreign(text: &[u8]) -> Result<(), String> {
     check_json_text(text).map_err(str::to_owned)
 }
 
-/// Rejects a record if `excess` is set. `excess` is the size of a record that exceeds the limit
-/// `most`.
+/// Returns an error if a record is too large. `excess` is the record's size in bytes if that size
+/// exceeds the limit `most`, and `None` otherwise.
 fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<()> {
     let Some(bytes) = excess else { return Ok(()) };
     let detail = format!(

@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 pub(super) struct Trace {
     parent: String,
     state: Option<String>,
-    /// Reserves the memory that the context adds to the records.
+    /// The reservation in the memory budget for the bytes that the trace context adds to the
+    /// records.
     _lease: Option<RequestLease>,
 }
 
@@ -69,9 +70,9 @@ impl Trace {
     /// headers of its records. Returns `None` if no record would change, or if the batch would
     /// become too large.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
-        // Apply the size limits for delayed batches to every batch, because they are the strictest
-        // limits. In addition, a batch of ordinary size must not grow beyond the ordinary limit,
-        // because older clients reject larger batches.
+        // The batch may be a delayed one, and delayed batches have the strictest size limits, so
+        // apply those limits to every batch. In addition, a batch that is within the ordinary size
+        // limit must not grow beyond that limit, because older clients reject larger batches.
         let bytes_max = if plain.is_large() {
             DELAY_LARGE_BATCH_BYTES_MAX
         } else {

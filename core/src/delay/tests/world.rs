@@ -55,7 +55,8 @@ pub(super) struct Flight {
 
 #[derive(Default)]
 pub(super) struct World {
-    /// Each batch with its first offset and its timestamp.
+    /// The log of the partition that stores the delayed records. Each entry has a batch's first
+    /// offset, its timestamp, and the batch.
     log: Vec<(Offset, i64, Batch)>,
     pub(super) start: Offset,
     pub(super) end: Offset,
@@ -118,7 +119,8 @@ impl World {
         self.learned = self.log.len();
     }
 
-    /// Simulates a leader change.
+    /// Simulates a leader change in the partition that stores the delayed records. The new leader
+    /// starts with empty state and must read the log again.
     pub(super) fn restart(&mut self) {
         self.terms += 1;
         self.later = Delays::new(Uuid::from_u128(self.terms << 100));
@@ -143,8 +145,8 @@ impl World {
         offsets.into_iter().map(one).collect()
     }
 
-    /// Performs at most `actions_max` actions of one step. If `accepts` is false, the log rejects
-    /// appends.
+    /// Runs one step of the `Delays` state machine, and performs at most `actions_max` of the
+    /// actions that it returns. If `accepts` is false, the log rejects appends.
     pub(super) fn step(&mut self, actions_max: usize, accepts: bool) {
         self.learn(false);
         let layout = Some((self.partitions, Partitioner::Crc32c));
@@ -179,7 +181,8 @@ impl World {
         }
     }
 
-    /// Sends the next request of a delivery.
+    /// Performs the next step of the delivery `self.flights[index]`. The steps are: send each batch
+    /// to the destination, log that the records were delivered, and end the delivery.
     pub(super) fn advance(&mut self, index: usize) {
         if let Some((partition, batch)) = self.flights[index].unsent.pop() {
             if !self.offer(partition, &batch) {
@@ -217,8 +220,8 @@ impl World {
         true
     }
 
-    /// Applies cancellation requests. Returns their results, and the numbers that identify the
-    /// cancelled records.
+    /// Applies requests to cancel delayed records. Returns the result of each request, and the
+    /// numbers that identify the cancelled records in the test.
     pub(super) fn cancel(
         &mut self,
         requests: &[(TopicId, Option<Uuid>)],

@@ -53,7 +53,8 @@ impl Groups {
                 parsed(value, |finished| self.positions.replay(position, finished))
             }
             Key::Queue(group, topic, partition) => parsed(value, |changes| {
-                // A queue's record also holds the group's committed offset.
+                // The log record with a work queue's changes also holds the group's committed
+                // offset in that partition.
                 let id = QueueId::new(&group, topic);
                 if let Some(committed) = self.work.replay(id, partition, changes, age_ms) {
                     let position = Position(Reader::Group(group), topic, partition);

@@ -36,7 +36,8 @@ pub struct Settings {
     /// Whether the group receives only its own dead letters, or also those of other groups.
     #[serde(skip_serializing_if = "DeadLetterMode::is_own")]
     pub dead_letters: DeadLetterMode,
-    /// The topic's name, which lets a recreated topic inherit the settings.
+    /// The name of the topic that these settings apply to. If the topic is deleted and a new topic
+    /// is created with this name, the new topic inherits the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_name: Option<TopicName>,
     /// Whether the delivery of jobs is paused. `paused`, `max_in_flight` and `backoff` require
@@ -94,11 +95,12 @@ pub struct SettingsChange {
     pub paused: Option<bool>,
     /// The maximum number of jobs in flight. 0 removes the limit.
     pub max_in_flight: Option<u32>,
-    /// See [`Backoff`].
+    /// The delay before a job is retried after its first failure, in milliseconds. See [`Backoff`].
     pub backoff_initial_ms: Option<u64>,
-    /// See [`Backoff`].
+    /// The factor by which each further failure of a job lengthens the delay before its retry. See
+    /// [`Backoff`].
     pub backoff_multiplier: Option<Multiplier>,
-    /// See [`Backoff`].
+    /// The maximum delay before a failed job is retried, in milliseconds. See [`Backoff`].
     pub backoff_max_ms: Option<u64>,
 }
 

@@ -46,7 +46,8 @@ fn entry(seen: &mut Seen, broker: u32) -> Option<&mut BrokerDescription> {
         .find(|entry| id(entry) == broker)
 }
 
-/// Performs a step, and checks that it loses no data.
+/// Performs one step of a scaling plan on the simulated cluster, and checks that the step loses no
+/// data.
 fn perform(step: &Step, seen: &mut Seen) {
     match *step {
         Step::Scale(count) => {
@@ -124,7 +125,8 @@ fn describe(seen: &mut Seen) {
     }
 }
 
-/// Returns the actions that lead to the wanted count.
+/// Plans and performs scaling steps until the cluster has `wanted` brokers. Returns the steps that
+/// were performed.
 fn settle(wanted: u32, seen: &mut Seen) -> Vec<Step> {
     let mut actions = Vec::new();
     for _ in 0..200 {

@@ -1,4 +1,5 @@
-//! The consumer group: its members and its offsets.
+//! The model test's operations on the consumer group: joining, polling, committing offsets, and
+//! deleting offsets or the group.
 
 use super::operation::{Membership, Protocol};
 use super::run::Run;
@@ -201,7 +202,8 @@ impl Run {
         Ok(())
     }
 
-    /// Builds the request that commits the record at the given partition and offset.
+    /// Builds a Kafka request that commits the group's offset, so that the record at the given
+    /// partition and offset counts as processed.
     pub(super) fn commit_request(
         &self,
         topic: usize,
@@ -279,7 +281,8 @@ struct Member {
     kafka: Connection,
     membership: Membership,
     id: String,
-    /// Its generation or member epoch.
+    /// The member's generation id in the classic group protocol, or its member epoch in the
+    /// consumer protocol (KIP-848).
     epoch: i32,
 }
 

@@ -1,4 +1,4 @@
-//! Publishing and reading.
+//! The model test's operations that publish and read records.
 
 use super::operation::Protocol;
 use super::record::{Expected, Sample};

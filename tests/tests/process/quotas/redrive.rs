@@ -1,4 +1,4 @@
-//! A redrive counts as a publish.
+//! Tests that a redrive counts against a tenant's publish quota.
 
 use super::{CLUSTER, LARGE, assert_refused};
 use pubsub_tests::quotas::Team;
