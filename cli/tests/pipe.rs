@@ -81,7 +81,8 @@ async fn poll(
     }))
 }
 
-/// Reports the topic's end offset.
+/// The mock broker's handler for reading records. The response has no records, and only reports the
+/// topic's end offset.
 async fn records(State(broker): State<Broker>) -> Json<Value> {
     let end = broker.log.lock().unwrap().len();
     Json(json!({

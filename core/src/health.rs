@@ -18,7 +18,7 @@ use assessment::{Assessment, Cause, Fault};
 use report::{Delay, Report, Samples};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time between two calls of [`Monitor::step`].
+/// The time between two calls of [`Monitor::step`], in milliseconds.
 pub const TICK_MS: u64 = 250;
 /// The interval at which sync time, pause time and round-trip time are sampled, in milliseconds.
 pub const SAMPLE_MS: u64 = 1_000;
@@ -79,7 +79,8 @@ pub struct Observation {
     pub corrupt: bool,
     /// New client connections are being rejected.
     pub at_connection_limit: bool,
-    /// See [`crate::partition::Replicas::unresponsive`].
+    /// The brokers with follower replicas that have not responded to this broker's replication
+    /// requests for several seconds (see [`crate::partition::Replicas::unresponsive`]).
     pub unresponsive: BTreeSet<BrokerId>,
 }
 
@@ -106,7 +107,8 @@ pub struct Monitor {
     assessment: Assessment,
 }
 
-/// The sample that is currently being measured.
+/// The pause and round-trip measurements of the current sampling interval, which lasts `SAMPLE_MS`
+/// milliseconds.
 #[derive(Debug, Default)]
 struct Window {
     since: Mono,
@@ -187,8 +189,9 @@ impl Monitor {
     ) -> Vec<(BrokerId, Report)> {
         self.sample(now, &observation);
         let Some(image) = image else {
-            // A new cluster has no image until its first election. Compute the timeout allowance
-            // anyway, because that election also needs longer timeouts if this broker is slow.
+            // A new cluster has no image until its first election. Compute the allowance (the time
+            // by which timeouts are extended) anyway, because that election also needs longer
+            // timeouts if this broker is slow.
             self.assessment.allowance_ms = self.allowance_ms();
             return Vec::new();
         };
@@ -464,8 +467,9 @@ impl Monitor {
             .any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
     }
 
-    /// Marks brokers and links as impaired in the assessment. This covers the current faults, and
-    /// faults that ended less than their hold time ago.
+    /// Marks brokers and links as impaired in the assessment. This covers the `current` faults, and
+    /// recently ended faults that are still within their hold time. The hold time is how long a
+    /// broker is still avoided as a leader after its fault has ended.
     fn hold(&mut self, current: BTreeSet<Fault>, image: &Image) {
         for fault in current {
             let episode = self.episodes.entry(fault).or_insert(Episode {

@@ -34,12 +34,12 @@ impl Metrics {
         self.registrations_refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a successful push to a broker.
+    /// Counts an update that was successfully pushed to a broker.
     pub fn pushed(&self) {
         self.pushes_ok.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a push to a broker that failed on every attempt.
+    /// Counts an update that could not be pushed to a broker, because every attempt failed.
     pub fn push_failed(&self) {
         self.pushes_failed.fetch_add(1, Ordering::Relaxed);
     }

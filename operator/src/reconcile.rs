@@ -41,9 +41,9 @@ const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Clients and state shared by all passes.
 pub struct Context {
-    /// The API server.
+    /// The client for the Kubernetes API server.
     pub kube: kube::Client,
-    /// The brokers.
+    /// The client through which the operator reads and changes topics on the brokers.
     pub brokers: Brokers,
     /// Publishes Kubernetes Events.
     pub recorder: Recorder,
@@ -63,16 +63,17 @@ pub struct Context {
 /// keeps for it.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// The object.
+    /// The `Topic` object to reconcile.
     pub topic: Arc<Topic>,
-    /// The tenants when the pass began.
+    /// The cluster's tenants at the time when this reconciliation pass began.
     pub tenancy: Arc<Tenancy>,
     /// The oldest other object in the same namespace that declares the same topic.
     pub rival: Option<Owner>,
     /// The oldest object in another namespace that declares the same topic.
     pub foreign_rival: Option<Owner>,
-    /// The oldest other object that declares the same topic, is not being deleted, and may inherit
-    /// the records.
+    /// The object that takes over the topic and its records if this object is deleted. It is the
+    /// oldest other object that declares the same topic, is not being deleted, and is in a
+    /// namespace that may own the topic.
     pub heir: Option<Owner>,
     /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
     /// known to have no groups, the count is zero.
@@ -101,7 +102,7 @@ pub enum Again {
     Never,
 }
 
-/// The result of a pass.
+/// The result of one reconciliation pass over a `Topic` object.
 #[derive(Debug)]
 pub struct Done {
     /// The newest version of the object, if the pass wrote it.
@@ -117,7 +118,7 @@ pub struct Done {
     pub held_up_since: Option<Instant>,
 }
 
-/// The state of a pass.
+/// The state of one reconciliation pass over a `Topic` object.
 struct Pass<'a> {
     context: &'a Context,
     job: Job,
@@ -131,7 +132,7 @@ struct Pass<'a> {
     wrote: bool,
 }
 
-/// The outcome of a pass, and when to run the next one.
+/// The outcome of one reconciliation pass, and when to run the next pass.
 struct Found {
     outcome: Outcome,
     again: Again,

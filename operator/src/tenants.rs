@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
-/// Tenants that are reconciled concurrently.
+/// The maximum number of tenants that are reconciled concurrently.
 const CONCURRENCY: u16 = 8;
 /// The interval at which tenants whose `Tenant` object was deleted are removed from the brokers. A
 /// deleted tenant keeps its access for about this long.
@@ -208,9 +208,9 @@ impl Tenants {
         let found = match admin.tenant(&name).await {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,
-            // The brokers have already accepted this tenant, as the prefix in its status shows.
-            // Return the failed read as an error, so that the status does not wrongly report that
-            // the brokers rejected the tenant.
+            // The prefix in the object's status shows that the brokers have already accepted this
+            // tenant. The request for the tenant has just failed, so return its error. Otherwise
+            // the status would wrongly report that the brokers rejected the tenant.
             Err(error)
                 if object
                     .status
@@ -221,9 +221,9 @@ impl Tenants {
             }
             Err(error) => return refusal(error, None),
         };
-        // Fetch the owners of the topics only if the tenant does not exist on the brokers yet. Once
-        // it exists, the owners cannot be trusted, because the tenant's members can write any owner
-        // into the tenant's topics.
+        // Fetch the owners of the topics (the `Topic` objects that manage them) only if the tenant
+        // does not exist on the brokers yet. Once the tenant exists, the recorded owners cannot be
+        // trusted, because the tenant's members can write any owner into the tenant's topics.
         let owners = if found.is_none() {
             self.context.brokers.owners().await?
         } else {
@@ -249,8 +249,8 @@ impl Tenants {
         }
     }
 
-    /// Periodically removes tenants from the brokers whose `Tenant` object is gone. Also publishes
-    /// the current set of tenants to the other tasks whenever it changes.
+    /// Periodically removes from the brokers each tenant whose `Tenant` object is gone. Also
+    /// publishes the current set of tenants to the other tasks whenever it changes.
     async fn keep(
         &self,
         store: &Store<Object>,
@@ -300,7 +300,7 @@ impl Tenants {
         }
     }
 
-    /// Removes tenants from the brokers whose `Tenant` object is gone. Returns the tenants that
+    /// Removes from the brokers each tenant whose `Tenant` object is gone. Returns the tenants that
     /// remain on the brokers.
     async fn sweep(
         &self,

@@ -127,7 +127,7 @@ pub struct BrokerForgotten {
 }
 
 impl BrokerForgotten {
-    /// Returns the response for a broker.
+    /// Creates the response which reports that the broker has been removed from the cluster.
     pub fn new(broker_id: BrokerId) -> Self {
         Self { broker_id }
     }

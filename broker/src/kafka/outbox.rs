@@ -9,7 +9,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 #[derive(Default)]
 pub(super) struct Outbox {
     responses: VecDeque<Pieces>,
-    /// The unwritten remainder of the current chunk.
+    /// The unwritten remainder of the response piece that is currently being written.
     piece: Bytes,
     is_unflushed: bool,
 }

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 /// The maximum throttle time reported to a client, in milliseconds. With a longer one, the client
 /// would keep sleeping even after its quota was raised.
 const THROTTLE_MS_MAX: u64 = 20_000;
-/// The maximum time that a connection is muted, in milliseconds.
+/// The maximum time that a connection is muted, in milliseconds. No requests are read from a muted
+/// connection.
 const MUTED_MS_MAX: u64 = 24 * 3_600_000;
 
 /// The throttling state of a connection. While a connection is muted, no requests are read from it.
@@ -50,10 +51,12 @@ impl Throttle {
     /// is reserved for the request during the wait.
     ///
     /// # Errors
-    /// See [`Frames::next`].
+    /// Fails if the request cannot be read, as [`Frames::next`] does. The connection must then be
+    /// closed.
     ///
     /// # Cancel safety
-    /// See [`Frames::next`].
+    /// As with [`Frames::next`], bytes that were read and memory that was reserved are kept for the
+    /// next call.
     pub(super) async fn next_frame(
         &self,
         (service, cx): (&Service, &Context),

@@ -77,7 +77,8 @@ pub struct Verified {
     pub partition: u32,
     /// Batches that are intact.
     pub batches: u64,
-    /// Batches that could not be checked, because their key was not given.
+    /// The number of batches that could not be checked, because they are encrypted with a storage
+    /// key that was not provided.
     pub encrypted: u64,
     /// A message for each corrupt batch.
     pub problems: Vec<String>,
@@ -113,7 +114,8 @@ struct Loaded {
     records: Option<Records>,
 }
 
-/// Records by offset. The value is `None` if the storage key is missing.
+/// Records by offset. The value is `None` if the record is encrypted with a storage key that was
+/// not provided.
 type Records = BTreeMap<Offset, Option<(Batch, RecordStart)>>;
 
 impl Inspector {
@@ -224,7 +226,8 @@ fn lock(source: &Mutex<Source>) -> MutexGuard<'_, Source> {
 }
 
 impl Source {
-    /// Creates the views, and fills their tables.
+    /// Creates the in-memory SQL views that queries use, and fills the tables on which those views
+    /// are based.
     fn describe(&mut self, views: &Connection) -> Result<(), StoreError> {
         views.execute_batch(VIEWS)?;
         for (key, bytes) in keys::bytes_by_key(&self.shared, &self.sql)? {

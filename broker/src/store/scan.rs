@@ -1,4 +1,5 @@
-//! Scanning one log through its extents and its head, while both may change.
+//! Scans one log while the log may change. The scan reads the older batches from extents (ranges of
+//! the log that are stored in segments), and the newest batches from the head.
 
 use super::catalog;
 use super::error::StoreError;
@@ -66,7 +67,8 @@ impl<'a> Scan<'a> {
         Ok(rows)
     }
 
-    /// Skips ahead. `to` maps the next offset to the offset at which the scan continues.
+    /// Skips ahead in the log. The function `to` receives the offset that the scan would read next,
+    /// and returns the offset at which the scan continues.
     pub(super) fn skip(&mut self, to: impl FnOnce(Offset) -> Offset) {
         self.wanted.start = to(self.wanted.start);
     }
@@ -95,8 +97,8 @@ impl<'a> Scan<'a> {
             let extent =
                 catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
             // A read can fail merely because a rewrite, trim or deletion ran concurrently. So retry
-            // a failed read, but only if the log or the extent has changed since the previous
-            // attempt.
+            // a failed read, but only if the log or the extent (the catalog entry that locates the
+            // records in a segment) has changed since the previous attempt.
             let attempt = (part, from, extent, truncations);
             if let Some((_, error)) = failed.take_if(|(before, _)| *before == attempt) {
                 // An odd `truncations` means that a truncation is in progress. If the extent is

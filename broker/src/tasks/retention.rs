@@ -118,7 +118,7 @@ fn bounded(
 }
 
 impl Bounded {
-    /// Returns the leader epoch and the log end if the log is due for a check.
+    /// Returns the leader epoch and the high watermark if the log is due for a retention check.
     fn due(
         &mut self,
         broker: &Broker,
@@ -192,8 +192,9 @@ async fn apply_retention(
     old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
 }
 
-/// Returns the time before which no record expires. Returns `None` if the scan did not reach a
-/// retained record, so that the log is scanned again at the next check.
+/// Returns the time before which no record expires, given the age limit and the timestamp of the
+/// oldest retained record. Returns `None` if that timestamp is unknown, so that the log is scanned
+/// again at the next check.
 fn old_at(age: Option<i64>, oldest_ms: Option<i64>) -> Option<i64> {
     // Without an age limit, nothing ever expires.
     oldest_ms.map(|oldest| age.map_or(i64::MAX, |age| oldest.saturating_add(age).saturating_add(1)))

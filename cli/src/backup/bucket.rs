@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// Holds a manifest for each finished backup.
+/// The folder that holds a manifest for each finished backup.
 pub(crate) const BACKUPS: &str = "backups";
 /// The folder that holds a checkpoint (a record of the progress so far) for each running or
 /// interrupted backup.
@@ -25,7 +25,7 @@ pub(crate) const RUNS: &str = "runs";
 /// `pubsub backup`.
 pub(crate) const DATA: &str = "data";
 
-/// A prefix of a bucket.
+/// A client for the backups that are stored under one key prefix of an S3 bucket.
 pub(crate) struct Bucket {
     pub(crate) url: String,
     store: AmazonS3,
@@ -47,8 +47,8 @@ pub(crate) struct Listed {
 pub(crate) enum Unread {
     Missing(Failure),
     Corrupt(Failure),
-    /// A problem with the key, the format version or the storage, which would affect other objects
-    /// too.
+    /// A problem with the encryption key, the format version or the storage, which would affect
+    /// other objects too.
     Other(Failure),
 }
 
@@ -211,8 +211,8 @@ impl Bucket {
         };
         decrypt(self.key.as_ref(), name, object.into()).map_err(|error| match error {
             Undecrypted::Corrupt => self.corrupt(name, "it cannot be decrypted"),
-            // Report a key mismatch in a chunk as corruption. Chunks are read after their manifest,
-            // so the key is already known to be correct.
+            // Report a mismatch of the encryption key in a chunk as corruption. Chunks are read
+            // after their manifest, so the key is already known to be correct.
             Undecrypted::Key(_) if name.starts_with(DATA) => self.corrupt(name, "it is not encrypted like its manifest"),
             Undecrypted::Key(why) => Unread::Other(Failure::local(format!("{}/{name} {why}", self.url)).hint(
                 "all backups below one prefix use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",

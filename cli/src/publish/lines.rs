@@ -20,7 +20,8 @@ use tokio::sync::mpsc;
 /// Maximum number of lines in a chunk. Lines are handed over in chunks, so that a thread is not
 /// woken for each line.
 const CHUNK_LINES: usize = 1_000;
-/// Size in bytes at which a chunk is handed over even if it has fewer lines.
+/// The size in bytes at which a chunk of lines is sent from the reading thread, even if it has
+/// fewer than `CHUNK_LINES` lines.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of queued chunks.
 const CHUNKS_MAX: usize = 4;

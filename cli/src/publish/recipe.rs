@@ -18,7 +18,8 @@ pub(super) enum Content {
     Text,
     Json,
     Bytes,
-    /// A whole record, which may name its partition.
+    /// The line is a complete record in JSON. If `keep_partition` is true, the line must name a
+    /// partition, and the record is published to that partition.
     Record {
         keep_partition: bool,
     },
@@ -84,8 +85,8 @@ pub(super) struct Recipe {
     pub(super) trace: Option<TraceContext>,
 }
 
-/// Returns the trace context in the environment. An invalid one is ignored, as the specification
-/// requires.
+/// Returns the W3C trace context from the environment variables `TRACEPARENT` and `TRACESTATE`. An
+/// invalid context is ignored, as the W3C specification requires.
 pub(super) fn inherited_trace() -> Option<TraceContext> {
     TraceContext::new(
         &std::env::var("TRACEPARENT").ok()?,
@@ -159,8 +160,8 @@ impl Printed<'_> {
         {
             return NewRecord::json_verbatim(original);
         }
-        // Publish a text value as text. Its printed JSON form contains escapes, which could make
-        // the record too large.
+        // If a Kafka client originally published the value as plain text, publish it as text again.
+        // Its printed JSON form contains escapes, which could make the record too large.
         let is_text = self.kafka.as_ref().is_some_and(|form| form.text);
         match is_text.then(|| serde_json::from_str::<String>(printed)) {
             Some(Ok(text)) => Ok(NewRecord::text(&text)),

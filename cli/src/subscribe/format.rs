@@ -88,8 +88,8 @@ impl Printer {
             }
             Format::Json => {
                 // Print the original JSON text only if fitting the value on one line changed it.
-                // That is unnecessary for a value that a Kafka client published as plain text,
-                // because its JSON encoding is not part of the record.
+                // Never print it for a value that a Kafka client published as plain text, because
+                // the JSON encoding of such a value is not part of the record.
                 let is_changed =
                     value != record.value.get() && !kafka.is_some_and(|form| form.text);
                 let exact = Exact {

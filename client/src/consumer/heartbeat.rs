@@ -21,7 +21,7 @@ pub(super) struct Heartbeat {
 struct Work {
     /// The request that renews the session. `None` while the consumer is not a member.
     renewal: Option<Request>,
-    /// When the caller last received a batch.
+    /// When the application last received a batch or reported progress on it.
     since: Instant,
     max: Duration,
     /// Whether another consumer has taken over the consumer id. No more requests are sent under

@@ -13,7 +13,7 @@ pub struct GossipEntry {
     pub id: BrokerId,
     /// The id of the broker's volume.
     pub storage_id: StorageId,
-    /// The number of times that a process has started on that volume.
+    /// The number of times that a process has started on the broker's volume.
     pub boot: u64,
     /// The id of the broker's process.
     pub run_id: RunId,
@@ -28,7 +28,7 @@ pub struct GossipEntry {
     /// The address of the broker's Kafka listener, as `host:port`, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<String>,
-    /// The position of the broker's applied image.
+    /// The epoch and version of the newest image that the broker has applied.
     pub applied: At,
     /// The machine that the broker runs on, if configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,12 +43,13 @@ pub struct GossipEntry {
     pub founders: Option<Vec<BrokerId>>,
 }
 
-/// One of the three messages of a gossip round. The first message carries the initiator's digest.
-/// The response carries the peer's digest and the entries that the initiator lacks. The last
-/// message carries the entries that the peer lacks.
+/// One of the three messages of a gossip round. The first message carries the initiator's digest,
+/// which lists the versions of the entries that it has. The response carries the peer's digest and
+/// the entries that the initiator lacks. The last message carries the entries that the peer lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipMessage {
-    /// Whether the receiver must respond with its own digest.
+    /// Whether this is the first message of a gossip round. If so, the receiver must respond with
+    /// its own `digest`, which lists the versions of the entries that it has.
     pub open: bool,
     /// The newest counter that the sender knows for each broker's process. Empty in the last
     /// message.
@@ -57,7 +58,8 @@ pub struct GossipMessage {
     pub entries: Vec<GossipEntry>,
 }
 
-/// The number of rounds without an update after which a broker no longer counts as alive.
+/// The number of gossip rounds without an update to a broker's entry after which that broker no
+/// longer counts as alive.
 const LIVELY_ROUNDS: Mono = 5;
 
 /// The state that this broker has learned through gossip.

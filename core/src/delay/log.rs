@@ -1,4 +1,5 @@
-//! Tracks the size of a partition of the internal topic, to decide when to trim it.
+//! Tracks the size of a partition of `__later`, the internal topic that stores delayed records, to
+//! decide when to trim that partition.
 
 use crate::ids::Offset;
 use crate::limits::DELAY_CUT_BYTES;
@@ -7,12 +8,14 @@ use std::collections::VecDeque;
 /// The granularity at which the log's size is tracked, in bytes.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// The size of the log, counted from the first pending record.
+/// Tracks the size of a log of delayed records, counted from the first record that is still
+/// pending.
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    /// The first offset and the size in bytes of each piece of the log.
+    /// The log is tracked in consecutive pieces of about `PIECE_BYTES`. Each entry is the first
+    /// offset of a piece and its size in bytes.
     pieces: VecDeque<(Offset, u64)>,
-    /// The total size of the pieces.
+    /// The total size of `pieces`, in bytes.
     pub(super) bytes: u64,
     /// The number of bytes at the start of the log that are no longer needed but have not been
     /// trimmed yet.

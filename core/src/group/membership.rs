@@ -26,8 +26,8 @@ use subscribers::Subscriber;
 /// A group that has members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
-    /// Increases with each change of members or partitions. It is never reset, even if the group is
-    /// recreated.
+    /// The group's epoch. It increases with each change of members or partitions, and is never
+    /// reset, even if the group is recreated.
     #[serde(rename = "group_epoch")]
     pub(super) epoch: u64,
     pub(super) topics: BTreeMap<TopicId, Sharing>,
@@ -43,7 +43,8 @@ pub(super) struct Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KafkaMember {
     profile: Profile,
-    /// Set if the member uses the consumer protocol. Such a member can have no topics.
+    /// Set if the member uses Kafka's consumer protocol (KIP-848) instead of the classic protocol.
+    /// Such a member stays in the group even if it has no topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subscriber: Option<Subscriber>,
 }
@@ -142,8 +143,9 @@ impl Membership {
             .for_each(|it| it.renew(now));
     }
 
-    /// Removes the members whose session has expired. `epochs` is the highest epoch of all groups
-    /// of the coordinator.
+    /// Removes the members whose session has expired. `epochs` holds the highest epoch that any
+    /// group of this coordinator has used. It is the counter from which the group gets its next
+    /// epoch.
     pub(super) fn expire(&mut self, now: Mono, epochs: &mut u64) {
         let is_over = |_: &ConsumerId, it: &mut KafkaMember| {
             it.subscriber.as_ref().is_some_and(|it| it.expires <= now)
@@ -197,7 +199,7 @@ impl Membership {
         }
     }
 
-    /// Removes the classic Kafka members that have no topics left.
+    /// Removes the Kafka members that use the classic group protocol and have no topics left.
     fn forget_profiles(&mut self) {
         let has_topic = |name: &ConsumerId| {
             self.topics
@@ -208,8 +210,9 @@ impl Membership {
             .retain(|name, member| member.subscriber.is_some() || has_topic(name));
     }
 
-    /// Stores the Kafka profile of the joining client under its member name. If another client used
-    /// the name before, that client's consumer protocol state is dropped.
+    /// Stores the joining client's Kafka profile (member id, client id, host and assignor) under
+    /// its member name. If another client used the name before, that client's state in Kafka's
+    /// consumer protocol (KIP-848) is dropped.
     fn note_profile(
         &mut self,
         Joining {
@@ -374,8 +377,9 @@ impl Membership {
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
         self.spread();
-        // Allow only half of the size limit here. The record also stores the current assignments,
-        // which can later grow as large as the target assignment.
+        // Allow only half of the size limit for the group's log record here. Besides the target
+        // assignment, that record stores the members' current assignments, which can later grow
+        // just as large.
         if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
             return Err(GroupError::Full);
@@ -399,7 +403,7 @@ impl Membership {
     }
 
     /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
-    /// so, also calls [`Session::renew_by_commit`].
+    /// so, also renews the member's session, as [`Session::renew_by_commit`] describes.
     pub(super) fn owns(
         &mut self,
         now: Mono,
@@ -496,8 +500,9 @@ impl Sharing {
         member.session = Session::new(now, member.timeout_ms());
         let before = member.assigned.len();
         if !heartbeat {
-            // If the request does not list the member's partitions, the member is assumed to hold
-            // no partitions between requests.
+            // A request without a member epoch does not list the member's partitions. Assume that
+            // such a member holds no partitions between requests, so those that should move to
+            // another member are released immediately.
             let holds = |no: &u32| {
                 held.and_then(|held| held.owned.as_ref())
                     .is_some_and(|all| all.contains(no))

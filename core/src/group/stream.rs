@@ -67,8 +67,8 @@ struct Position {
     claimed: Option<i64>,
     /// The last record that counts as processed. It may not be committed yet.
     finished: i64,
-    /// The offset of the last record in the chunks of events that the connection has accepted.
-    /// `written` is the offset of the last record in the chunk that is being written.
+    /// `taken` is the offset of the last record in the chunks of events that the connection has
+    /// accepted. `written` is the offset of the last record in the chunk that is being written.
     taken: i64,
     written: i64,
     /// Set if the partition is being revoked. The value is whether the client has been notified.
@@ -79,7 +79,7 @@ struct Position {
 /// the last event in each partition, and identifies the topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventId {
-    /// The last offset of each partition (−1 for none).
+    /// For each partition, the offset of the last record that the client received (−1 for none).
     places: BTreeMap<u32, i64>,
     /// The low 32 bits of the topic id, if the event id includes them.
     mark: Option<u32>,
@@ -193,7 +193,7 @@ impl Stream {
         partition >= self.partitions
     }
 
-    /// Returns the last epoch that the coordinator reported.
+    /// Returns the last member epoch that the group's coordinator reported to this stream.
     pub fn member_epoch(&self) -> Option<u64> {
         self.member_epoch
     }
@@ -299,8 +299,9 @@ impl Stream {
     /// Sets `from` as the start offset of a partition that [`Self::unplaced`] returned.
     ///
     /// If `keep` is true, all earlier records count as processed, so the start offset is committed.
-    /// Set `keep` if the start position changes over time, as the end of the log does. If another
-    /// member takes over before any record is processed, it then starts at the same offset.
+    /// Another member that takes over before any record is processed then starts at the same
+    /// offset. Set `keep` if `from` was resolved from a position that moves over time, such as the
+    /// end of the log.
     pub fn begin(&mut self, partition: u32, from: Offset, keep: bool) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);
@@ -385,7 +386,7 @@ impl Stream {
         self.commits == Commits::Auto && self.places.values().any(open)
     }
 
-    /// Records a successful commit.
+    /// Records that `offset` was successfully committed for the partition.
     pub fn committed(&mut self, partition: u32, offset: i64) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.committed = place.committed.max(offset);

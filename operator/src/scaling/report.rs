@@ -59,12 +59,13 @@ impl<'a> Report<'a> {
         Ok(report)
     }
 
-    /// Returns the recorded cluster.
+    /// Returns the identity of the Pubsub cluster that is recorded in the status ConfigMap, if any.
     pub(super) fn cluster(&self) -> Option<Identity> {
         Identity::read(self.status.data.as_ref()?)
     }
 
-    /// Records the cluster if it has changed.
+    /// Stores the identity of the Pubsub cluster (its id and its brokers' volume claims) in the
+    /// status ConfigMap, if it has changed.
     pub(super) async fn record_cluster(&self, cluster: Identity) -> Result<(), kube::Error> {
         let before = self.cluster();
         if before.as_ref() == Some(&cluster) {
@@ -107,9 +108,9 @@ impl<'a> Report<'a> {
             info!(reason, detail = message, "scaling");
             EventType::Normal
         };
-        // Put the start of the message into the action, so that different messages produce separate
-        // events. The recorder merges events that differ only in their note, and would keep only
-        // the first note.
+        // Put the start of the message into the event's `action` field, so that different messages
+        // produce separate events. The event recorder merges events that differ only in their
+        // `note` field, which holds the message, and would keep only the first message.
         let action = message[..message.floor_char_boundary(128)].to_owned();
         let event = Event {
             type_,
@@ -128,8 +129,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Writes the status if it has changed, and returns its phase. `volumes` is `None` if the pass
-    /// did not examine the volumes.
+    /// Writes the scaling status to the ConfigMap if it has changed, and returns the overall phase.
+    /// `volumes` is `None` if this reconciliation did not examine the volumes.
     pub(super) async fn write(
         &self,
         wanted: Option<u32>,

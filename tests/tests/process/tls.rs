@@ -79,7 +79,8 @@ async fn a_cluster_runs_without_one_plain_connection() {
     let directory = TempDir::new().unwrap();
     let authority = certify(directory.path());
     let cluster = Cluster::start(settings(directory.path(), &[("PUBSUB_TLS_ONLY", "true")]));
-    // A client that has the cluster secret needs no CA certificate.
+    // A client that has the cluster secret needs no CA certificate, because it secures its TLS
+    // connections with a key derived from that secret.
     let insider = client(
         &cluster.urls(),
         Vec::new(),

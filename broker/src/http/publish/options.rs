@@ -21,7 +21,7 @@ pub(super) struct PublishOptions {
     /// The partitioner that the client used to choose the partition.
     pub(super) partitioner: Option<Partitioner>,
     pub(super) expected_offset: Option<Offset>,
-    /// The timeout, counted from when the body has been received.
+    /// The timeout for the publish, counted from when the request body has been received.
     pub(super) timeout: Duration,
     /// When the records are due, if they are delayed.
     pub(super) schedule: Option<Schedule>,
@@ -30,7 +30,7 @@ pub(super) struct PublishOptions {
 /// Reads the options from a request.
 ///
 /// # Errors
-/// 422 naming the parameter or header.
+/// Returns 422 if a query parameter or header is invalid. The error names that parameter or header.
 pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
     let mut query = call.query();
     let acks = match query.text("acks").unwrap_or("all") {

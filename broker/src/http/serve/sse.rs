@@ -7,7 +7,8 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-/// The reconnect delay for a browser if the error specifies none.
+/// How long a browser waits before it reconnects after a transient error, in milliseconds, if the
+/// error specifies no retry delay.
 const COME_BACK_MS: u64 = 2_000;
 
 /// Returns an event stream response with this body.

@@ -37,8 +37,8 @@ pub(super) struct Located {
 /// Finds a queue's dead-letter topic.
 ///
 /// # Errors
-/// 401 or 403 unless the caller may read the topic, the group and the dead-letter topic; 404 for
-/// the topic or the group.
+/// Returns 401 or 403 unless the caller may read the topic, the group and the dead-letter topic.
+/// Returns 404 if the topic or the group does not exist.
 pub(super) async fn locate(
     service: &Service,
     cx: &Context,
@@ -152,7 +152,8 @@ impl Source<'_> {
         Ok(views.iter().map(|view| view.ends().acked_end).collect())
     }
 
-    /// Returns the range of readable offsets in each partition of the dead-letter topic.
+    /// Returns the range of readable offsets in each partition of the dead-letter topic. `ends`
+    /// optionally lists, by partition, an offset that the range must reach.
     ///
     /// # Errors
     /// 503 if a partition is offline, or if the replica that responds has a high watermark below

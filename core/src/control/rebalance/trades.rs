@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 /// If the amounts of data on two brokers differ by at most this many bytes, no replicas are moved
 /// to reduce the difference.
 const BYTES_IGNORED: u64 = 64 << 20;
-/// The size of the smallest replica that is moved to even out bytes.
+/// The minimum size, in bytes, of a replica that is exchanged for a smaller replica to balance the
+/// amount of data on two brokers.
 const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
 /// The maximum number of broker pairs that one plan searches for exchanges. Each search visits
 /// every partition.

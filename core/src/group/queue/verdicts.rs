@@ -58,9 +58,9 @@ impl Queue {
             offset, delivery, ..
         } = receipt;
 
-        // The job is already finished, so treat the report as a successful retry. Reject it only if
-        // this queue did not issue the receipt: the receipt then predates an offset reset, or
-        // belongs to another topic.
+        // If the job is already finished, the worker is repeating an earlier report, so accept the
+        // report. Reject it only if this queue did not issue the receipt. Such a receipt predates
+        // an offset reset, or belongs to another topic.
         if self.is_finished(offset) {
             return self
                 .first_delivery
@@ -91,8 +91,9 @@ impl Queue {
             // count the delivery as an attempt.
             Handling::Gone => self.lose(offset, attempt.saturating_sub(1)),
             Handling::Dead { reason } => self.give_up(offset, reason, true),
-            // A worker that timed out may still renew the job. A worker that reported a failure or
-            // released the job may not.
+            // A renewal extends the job's deadline. It is accepted if the job is in flight, or if
+            // its worker timed out and the job is waiting for redelivery. It is ignored if the
+            // worker reported a failure or released the job.
             Handling::Renew if is_out || (open.alone && !open.untried) => {
                 let until = now + settings.ack_wait_ms.max(open.granted_ms);
                 self.set(offset, State::Out { until });
@@ -109,7 +110,8 @@ impl Queue {
                 self.note_error(offset, reason);
                 self.wait(offset, until, false);
             }
-            // No worker has tried the job, so the attempt is not counted and there is no backoff.
+            // The job was released before any worker tried it, so the attempt is not counted and
+            // there is no backoff.
             Handling::Back => {
                 let alone = self.open.get_mut(&offset).is_some_and(|open| {
                     open.attempt = open.attempt.saturating_sub(1);
@@ -123,8 +125,8 @@ impl Queue {
         true
     }
 
-    /// Ends an open job whose record is no longer in the log. If the job has failed before, a dead
-    /// letter is written to report the loss.
+    /// Ends an unfinished job whose record is no longer in the log. If the job has failed before, a
+    /// dead letter is written to report the loss.
     pub(super) fn lose(&mut self, offset: Offset, attempts: u32) {
         if attempts == 0 {
             self.counted.expired += 1;

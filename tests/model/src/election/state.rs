@@ -12,9 +12,9 @@ pub type Image = Vec<Change>;
 /// One proposed change of the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Change {
-    /// Epoch of the controller that proposed it.
+    /// The epoch of the controller that proposed this change.
     pub epoch: u8,
-    /// Volume of that controller.
+    /// The volume of the controller that proposed this change.
     pub by: Volume,
     /// The voters after this change.
     pub voters: Volumes,
@@ -29,9 +29,9 @@ pub enum Role {
     /// The process is a candidate. It collects the voters' promises, and keeps the newest image
     /// that they sent.
     Claiming {
-        /// The volumes that promised.
+        /// The volumes of the voters that have promised their vote to this candidate.
         grants: Volumes,
-        /// The newest image among those of the volumes that promised.
+        /// The newest image that the candidate has received with a voter's promise.
         best: Image,
     },
     /// The process is the controller, and has proposed its newest image to the voters.
@@ -46,12 +46,13 @@ pub enum Role {
 /// What is on a volume, and the role of its process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voter {
-    /// Promised epoch.
+    /// The highest controller epoch in which this voter has made a promise.
     pub epoch: u8,
-    /// The candidate volume that this voter has promised its vote to. Under `PromiseNamesBroker`,
-    /// it is the candidate's broker id instead.
+    /// The volume of the candidate that this voter has promised its vote to. If the model runs with
+    /// the deliberate protocol flaw `PromiseNamesBroker`, this is the candidate's broker id
+    /// instead.
     pub voted_for: Option<u8>,
-    /// Accepted image.
+    /// The newest image that this voter has accepted.
     pub accepted: Image,
     pub role: Role,
     /// Whether the volume was lost and replaced by an empty one. The new volume has a storage id
@@ -61,7 +62,8 @@ pub struct Voter {
     pub rolled_back: bool,
 }
 
-/// A message; see `core/src/peer/messages.rs`.
+/// A message of the election protocol. The real messages that it models are in
+/// `core/src/peer/messages.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Message {
     Claim {
@@ -94,11 +96,12 @@ pub struct State {
     pub crashes: u8,
     pub losses: u8,
     pub rollbacks: u8,
-    /// An older copy of one volume.
+    /// A saved older copy of one volume, to which the step `RollBack` can later restore that
+    /// volume.
     pub copy: Option<(Volume, Voter)>,
 }
 
-/// One step.
+/// One transition of the election model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Claim(Volume),

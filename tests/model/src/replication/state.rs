@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Replicas of the partition.
+/// The number of replicas of the modeled partition.
 pub const REPLICAS: usize = 3;
 
 /// A record: the leader epoch that wrote it, and a unique number.
@@ -88,7 +88,7 @@ pub struct State {
     pub wishes: u8,
 }
 
-/// One step.
+/// One transition of the replication model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Learn(u8),

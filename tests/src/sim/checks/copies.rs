@@ -1,4 +1,5 @@
-//! R1: checks that committed records have enough replicas, and that in-sync replicas hold them.
+//! Checks that committed records are on enough replicas to survive the volume losses that `min_isr`
+//! tolerates, and that all in-sync replicas hold them (R1).
 
 use super::{Checked, ensure};
 use crate::sim::world::World;

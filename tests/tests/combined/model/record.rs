@@ -149,7 +149,7 @@ pub(super) enum Visibility {
     Visible,
     /// A record of the open transaction.
     Open,
-    /// An aborted record or a marker.
+    /// A record of an aborted transaction, or a transaction's commit or abort marker.
     Hidden,
 }
 
@@ -166,7 +166,7 @@ pub(super) struct Expected {
     pub(super) appended_ms: i64,
     /// The order in which the record was appended, counted across all partitions of its topic.
     pub(super) sequence: usize,
-    /// Whether compaction may remove it.
+    /// Whether compaction may remove this record.
     pub(super) removable: bool,
     pub(super) visibility: Visibility,
 }
@@ -283,7 +283,7 @@ impl Expected {
         copy
     }
 
-    /// Returns the topic and the group that its dead-letter headers name.
+    /// Returns the topic and the group that this record's dead-letter headers name.
     pub(super) fn failed_in(&self) -> Option<(&str, &str)> {
         let headers = &self.http["headers"];
         headers["dead-letter-topic"]

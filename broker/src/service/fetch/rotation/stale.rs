@@ -22,8 +22,9 @@ impl Reading<'_> {
             if is_turned_away || self.service.is_stale(slot.cursor.at) {
                 slot.page = None;
                 slot.error = Some(self.service.cut_off().partition(slot.cursor.at.partition));
-                // If the reader is not being sent to another broker, this partition is retried
-                // while the read waits for records in the remaining partitions.
+                // Treat all replicas of this partition as failed for now. The partition is retried
+                // while the read waits for records in the remaining partitions, unless the error is
+                // final, for example because the reader is being sent to another broker.
                 slot.is_exhausted = true;
                 slot.is_final |= is_turned_away || self.exact;
             }

@@ -28,7 +28,8 @@ pub(super) struct Topic {
     /// so that all partitions are served.
     turn: u32,
     order: KeyOrder,
-    /// The number of the current scan of the partitions, or 0 if a new scan must start.
+    /// The sequence number of the current scan, in which the coordinator reads the topic's
+    /// partitions to find jobs. 0 means that a new scan must start.
     pub(super) scan: u64,
 }
 
@@ -44,8 +45,9 @@ pub(super) struct Taker {
     pub(super) refused: Vec<Receipt>,
 }
 
-/// The conditions that determine whether jobs must be held back in all partitions when the scan of
-/// one partition makes no progress. See [`Queue::horizon_ms`].
+/// The conditions that determine whether jobs with keys are held back in all partitions when the
+/// coordinator's scan for jobs stalls in one partition. If the topic has gained partitions, the
+/// stalled partition may still hold an older record with the same key. See [`Queue::horizon_ms`].
 #[derive(Clone, Copy)]
 pub(super) struct ScanConditions {
     /// Whether partitions were ever added to the topic.
@@ -58,8 +60,9 @@ impl Topic {
     /// Decides which records are free, meaning ready for their first delivery. Call this after any
     /// change to the queues and before [`Topic::deliver`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
-        // Adding a partition changes which partition some keys map to. Restart all scans, so that a
-        // key's older records are found before its newer ones are delivered.
+        // Adding a partition changes which partition some keys map to. In that case, restart the
+        // scan for jobs in all partitions, so that a key's older records are found before its newer
+        // ones are delivered.
         if self.scan == 0 || self.queues.values().any(Queue::is_new) {
             *scans += 1;
             self.scan = *scans;
@@ -282,8 +285,8 @@ impl Topic {
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
-                // Only a read that is in flight (a peek) detects new records. Without one, the
-                // queue can no longer assume that it has seen the end of the log.
+                // Only a scan request (a peek) that is in flight detects new records. Without such
+                // a request, the queue can no longer assume that it has seen the end of the log.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };
@@ -306,9 +309,9 @@ impl Topic {
         peeks
     }
 
-    /// Returns reads (probes) that check whether compaction has removed the record of a failed job.
-    /// Until then, such a job blocks later jobs with the same key. Probes run only while workers
-    /// are waiting.
+    /// Returns read requests (probes) that check whether compaction has removed the record of a
+    /// failed job. A failed job blocks later jobs with the same key, but stops doing so once its
+    /// record is found to be removed. Probes run only while workers are waiting.
     pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
@@ -342,8 +345,8 @@ impl Topic {
         self.configured = true;
     }
 
-    /// Returns whether this state can be dropped: no worker is waiting, no peek is in flight, and
-    /// the log has neither settings nor queue state for the topic.
+    /// Returns whether this state can be dropped: no worker is waiting, no scan request (peek) is
+    /// in flight, and the coordinator's log has neither settings nor queue state for the topic.
     pub(super) fn is_forgotten(&self) -> bool {
         self.takers.is_empty()
             && !self.configured
