@@ -1,5 +1,5 @@
-//! Runs one load against one system. Each connection sends a new request as soon as it receives a
-//! response.
+//! Runs one benchmark workload against one of the compared systems. Each connection sends a new
+//! request as soon as it receives a response.
 
 use super::figures::{Outcome, Seen};
 use super::http::{Http1, Http2};
@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 
 const BYTES: &str = "application/octet-stream";
 
-/// One connection of a load.
+/// One connection that publishes records during a benchmark workload.
 struct Publisher<'a> {
     target: &'a Target,
     shape: Shape,
@@ -28,11 +28,12 @@ struct Publisher<'a> {
     bytes: usize,
     number: u32,
     route: &'a Route,
-    /// Records in flight.
+    /// The number of records that this connection keeps in flight.
     in_flight: u32,
 }
 
-/// Returns, for each connection of a load, how many records it has in flight.
+/// Returns one number for each connection that the workload opens: how many records that connection
+/// keeps in flight.
 fn connections(shape: Shape, protocol: Protocol, leaders: u32) -> Vec<u32> {
     match (shape, protocol) {
         // In a real application, all publishers share one Kafka producer, which has one connection
@@ -62,8 +63,8 @@ impl Publisher<'_> {
             .collect()
     }
 
-    /// Returns the partitions of this connection's broker. Each connection starts at a different
-    /// partition, as independent publishers would.
+    /// Returns the partitions of the broker that this connection publishes to. The list is rotated
+    /// so that each connection starts at a different partition, as independent publishers would.
     fn partitions(&self) -> Vec<u32> {
         let mut partitions = self.route.partitions.clone();
         partitions.rotate_left(self.number as usize * 7 % self.route.partitions.len());
@@ -183,7 +184,8 @@ pub(crate) async fn run(
         .wire()?;
         wires.push((socket::connect(&route.address).await?, wire, in_flight));
     }
-    // Kafka clients linger to batch more records before they send, by default for 5 ms.
+    // Imitate a Kafka producer, which waits briefly before it sends so that it can batch more
+    // records (`linger.ms`). Kafka's default is 5 ms, but this benchmark uses a shorter wait.
     let lingers = matches!(
         (shape, target.protocol),
         (Shape::Single(_), Protocol::Kafka)

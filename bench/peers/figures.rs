@@ -1,4 +1,4 @@
-//! The measurements of one run of a load.
+//! The measurements from one run of a benchmark workload.
 
 use super::server::Usage;
 use std::fmt;

@@ -8,7 +8,7 @@ use tokio::time::Instant as Deadline;
 
 const RECEIPT: &str = "{\"receipt\":\"";
 
-/// Takes up to `most` records per request until the deadline.
+/// Runs one worker until the deadline `until`. The worker takes up to `most` jobs per request.
 pub(crate) async fn work(
     connection: Connection,
     topic: String,

@@ -38,7 +38,7 @@ pub(crate) struct GetArgs {
     connection: Connection,
 }
 
-/// Prints the record.
+/// Looks up the newest record of a key, and prints it.
 pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
     let key = if args.base64 {
         let standard = args

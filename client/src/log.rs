@@ -14,7 +14,7 @@ use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::time::Duration;
 
-/// How long a broker may wait for requested records that are not yet available on it.
+/// How long a broker may wait for requested records that it does not have yet, in milliseconds.
 const WAIT_MS: u64 = 1_000;
 /// The timeout for the acknowledgment of a batch.
 const ACK: Duration = Duration::from_secs(30);
@@ -48,14 +48,15 @@ impl PartitionLog {
         }
     }
 
-    /// Returns about 4 MiB of batches, or one large record, starting at `from`. `None` starts at
-    /// the oldest retained record. If one broker's replica is corrupt, the other brokers are tried.
+    /// Returns about 4 MiB of batches, or one large record, starting at the offset `from`. If
+    /// `from` is `None`, starts at the oldest retained record. If one broker's replica is corrupt,
+    /// the other brokers are tried.
     ///
     /// # Errors
     /// See [`CallError`].
     ///
     /// # Cancel safety
-    /// May be dropped at any time.
+    /// The future may be dropped at any time.
     pub async fn read(&self, from: Option<Offset>) -> Result<BatchPage, CallError> {
         let request = Request::get(format!("/topics/{}/records", segment(&self.topic)))
             .query("partition", self.partition)
@@ -114,8 +115,9 @@ impl PartitionLog {
         })
     }
 
-    /// Appends a batch to the log, which must end at `expected`. If the batch names an idempotent
-    /// producer, it is stored only once even if it is retried.
+    /// Appends a batch to the log, provided that the log ends at the offset `expected`. If the
+    /// batch has the id of an idempotent producer, the batch is stored only once even if it is
+    /// retried.
     ///
     /// # Errors
     /// `UNEXPECTED_END` if the log ends elsewhere; otherwise see [`CallError`].

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct ActiveProducer {
     /// The producer's id and newest epoch.
     pub producer: ProducerEpoch,
-    /// The sequence number of the producer's last record in that epoch.
+    /// The sequence number of the last record that the producer wrote in its newest epoch.
     pub last_sequence: Option<u32>,
     /// When the producer's last batch or marker was appended, in milliseconds since 1970, or −1 if
     /// that is no longer known.
@@ -55,7 +55,7 @@ impl ActiveProducer {
             let it = all.entry(id).or_insert(new(writer));
             it.last_sequence = match producer.is_of_markers() {
                 true => it.last_sequence.filter(|_| it.producer == writer),
-                // Kafka's sequences have 31 bits, and wrap around.
+                // Kafka's sequence numbers have 31 bits, and wrap around.
                 false => {
                     Some(producer.first_sequence.wrapping_add(count).wrapping_sub(1) & 0x7fff_ffff)
                 }

@@ -15,7 +15,7 @@ pub const NAMESPACE_KIND: &str = "Namespace";
 /// The object that owns a topic, as stored on the brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Always [`KIND`].
+    /// The Kubernetes kind of the owning object. It is always [`KIND`].
     pub kind: String,
     /// The object's namespace.
     pub namespace: String,
@@ -111,7 +111,7 @@ impl Owner {
             .filter(|owner: &Self| owner.kind == KIND)
     }
 
-    /// Returns the value to store on the brokers.
+    /// Returns this owner as the JSON value that the brokers store with the topic.
     pub fn to_value(&self) -> Value {
         serde_json::to_value(self).expect("plain fields always serialise")
     }

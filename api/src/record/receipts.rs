@@ -48,7 +48,8 @@ impl Batch {
         self.receipts.as_deref().unwrap_or_default()
     }
 
-    /// Returns the size of the batch on a link, including its receipts.
+    /// Returns the number of bytes that the batch and its receipts occupy when they are sent to
+    /// another broker.
     pub fn link_length(&self) -> usize {
         self.bytes.len()
             + self

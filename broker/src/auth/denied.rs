@@ -9,7 +9,8 @@ pub(crate) enum Denied {
     /// The caller lacks permission for the operation.
     #[error("{0}")]
     Forbidden(String),
-    /// This broker does not yet have the data that it needs to decide. The caller should retry.
+    /// This broker does not yet have the cluster metadata or the keys that it needs to check the
+    /// token. The caller should retry.
     #[error(
         "this broker cannot check tokens yet: either the broker has not joined its cluster, or the Pubsub \
          operator has not yet supplied the keys that verify Kubernetes service account tokens; retry"

@@ -67,8 +67,8 @@ impl DiscoveryHandle {
     }
 }
 
-/// Registers at `url` until cancelled: every ten seconds, more often while discovery does not
-/// respond, and immediately on request.
+/// Registers this broker with the discovery service at `url`, until cancelled. Registers every ten
+/// seconds, more often while discovery does not respond, and immediately when `handle` requests it.
 ///
 /// # Errors
 /// Never fails.

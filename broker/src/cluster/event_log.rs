@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// One line of the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// A line that may need an operator's attention.
+    /// A line that may need an administrator's attention.
     Warn(String),
     /// A line that gives context to someone reading the log later.
     Info(String),
@@ -33,7 +33,7 @@ pub(crate) struct News {
     /// The brokers that are active again after being down, and whose replicas have not caught up
     /// yet.
     returning: BTreeSet<BrokerId>,
-    /// Seconds without a controller.
+    /// The number of consecutive seconds for which the cluster has had no controller.
     headless: u32,
     /// The most recently logged warnings about voters that run on the same machine.
     shared_nodes: Vec<String>,

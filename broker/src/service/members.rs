@@ -80,7 +80,7 @@ impl From<GroupError> for Refused {
     }
 }
 
-/// A member, as identified in its requests.
+/// A group member, as a Kafka request identifies it.
 pub(crate) struct Member {
     pub(crate) group: String,
     pub(crate) name: String,
@@ -150,8 +150,9 @@ impl Service {
         Ok(self.send_operation(request).await?)
     }
 
-    /// Sends an operation to the coordinator. During an upgrade this fails as if the coordinator
-    /// were unavailable, so that clients retry until the upgrade is over.
+    /// Sends an operation to the group's coordinator. During an upgrade, the cluster may not have
+    /// enabled `Feature::KafkaGroups` yet. The call then fails as if the coordinator were
+    /// unavailable, so that clients retry until the upgrade is over.
     async fn send_operation<R>(&self, request: requests::Request<R>) -> Result<R, GroupError> {
         if !self.await_kafka_groups().await {
             return Err(GroupError::Unavailable);
@@ -159,7 +160,8 @@ impl Service {
         ask(&self.broker, request).await
     }
 
-    /// Returns a topic that a member subscribes to, if it exists.
+    /// Returns the topic `name`, which a member subscribes to, or `None` if the topic does not
+    /// exist. Fails if the member may not read the topic.
     fn subscribed_topic(&self, cx: &Context, name: &str) -> Result<Option<Topic>, Refused> {
         match self.topic_to_read(cx, name) {
             Ok(topic) => Ok(Some(topic)),
@@ -288,7 +290,8 @@ impl Service {
         Ok(())
     }
 
-    /// Commits the next offsets of partitions, and returns one result for each.
+    /// Commits a group's offsets, and returns one result for each. Each entry of `offsets` has the
+    /// topic, the partition, the next offset to read, and the metadata to store with that offset.
     pub(crate) async fn commit_all(
         &self,
         cx: &Context,
@@ -298,9 +301,10 @@ impl Service {
         self.commit_with(cx, member, offsets, None, true).await
     }
 
-    /// Like [`Service::commit_all`], optionally in a verified transaction. Offsets that are
-    /// committed in a transaction stay pending until it ends. If `forward` is false, only a
-    /// coordinator on this broker is used.
+    /// Like [`Service::commit_all`], but can commit the offsets in a transaction. The caller must
+    /// already have verified with the transaction's coordinator that the transaction includes the
+    /// group. Such offsets stay pending until the transaction ends. If `forward` is false, the
+    /// request is not forwarded, so it succeeds only if this broker is the group's coordinator.
     pub(super) async fn commit_with(
         &self,
         cx: &Context,

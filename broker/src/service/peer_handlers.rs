@@ -1,4 +1,4 @@
-//! Serving the typed requests of other brokers.
+//! Serves the requests that other brokers send to this broker.
 
 use crate::auth::Principal;
 use crate::service::Service;

@@ -246,7 +246,8 @@ impl Drop for MetaStore {
     }
 }
 
-/// Returns the state without the image, for comparison.
+/// Returns a copy of the election state without its accepted image, so that the remaining fields of
+/// two states can be compared.
 fn without_image(hard: &Hard) -> Hard {
     Hard {
         accepted: None,

@@ -25,7 +25,7 @@ const STEP_BYTES_MAX: u64 = 1 << 20;
 /// The form in which a read returns batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// As stored, for other replicas.
+    /// The batches exactly as they are stored. This form is sent to other replicas.
     Stored,
     /// Uncompressed and without placeholders for removed records, for consumers.
     Plain,
@@ -166,8 +166,8 @@ impl Page {
         let mut scan = Scan::new(shared, sql, self.partition, self.wanted.clone());
         loop {
             if let Some(view) = &self.view {
-                // Skip aborted records without reading them, because a run of them may have any
-                // length.
+                // Skip aborted records without reading them. The log may have any number of
+                // consecutive aborted records, so reading them could take arbitrarily long.
                 scan.skip(|from| view.after_aborted(from));
             }
             let space = (self.bytes_max - self.bytes) as u64;
@@ -186,7 +186,8 @@ impl Page {
         }
     }
 
-    /// Adds rows, and returns whether there is space for more.
+    /// Decodes `rows` and adds their batches to the page. Returns whether the page has space for
+    /// more.
     fn add(&mut self, shared: &Shared, rows: &[Row]) -> Result<bool, StoreError> {
         for row in rows {
             let partition = self.partition;

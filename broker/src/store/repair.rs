@@ -1,8 +1,9 @@
-//! Repairing a corrupt range from another replica.
+//! Repairs a corrupt range of a log with batches from another replica.
 //!
-//! The catalog records which offsets an extent has, and the leader epoch in which each offset was
-//! appended. Two logs with the same epoch at an offset have the same record there (R2). Batches
-//! from another replica can therefore be validated without reading the corrupt page.
+//! An extent is a run of consecutive batches in one segment. The catalog records which offsets an
+//! extent has, and the leader epoch in which each offset was appended. Two logs with the same epoch
+//! at an offset have the same record there (R2). Batches from another replica can therefore be
+//! validated without reading the corrupt page.
 
 use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore};
@@ -16,8 +17,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// An extent larger than this many bytes is repaired in pieces of this size. Such large extents
-/// occur, for example, in a file that was migrated from a release without segments.
+/// An extent (a run of consecutive batches in one segment) that is larger than this many bytes is
+/// repaired in pieces of this size. Such large extents occur, for example, in a file that was
+/// migrated from a release without segments.
 const PIECE_BYTES: u64 = 4 << 20;
 
 /// The location of a corrupt batch.
@@ -26,7 +28,7 @@ pub(crate) struct CorruptBatch {
     pub(crate) partition: TopicPartition,
     pub(crate) offset: Offset,
     pub(crate) high_watermark: Offset,
-    /// Whether its topic is compacted.
+    /// Whether the partition's topic is compacted.
     pub(crate) is_compacted: bool,
 }
 
@@ -35,27 +37,29 @@ pub(crate) struct CorruptBatch {
 pub(crate) struct Repaired {
     /// The number of batches that could not be read locally.
     pub(crate) batches: u64,
-    /// The segment that held those batches.
+    /// The segment that held the corrupt batches.
     pub(crate) segment: i64,
 }
 
-/// The batches that are to replace an extent, or a piece of one.
+/// The batches that will replace an extent (a run of consecutive batches in one segment), or a part
+/// of an extent.
 struct Piece {
     extent: Extent,
     offsets: Range<Offset>,
     rows: Vec<Row>,
     /// The number of batches that came from the other replica.
     copied: u64,
-    /// The end offset of the last copied batch that compaction has changed.
+    /// The end offset of the last batch that was copied from the other replica and from which
+    /// compaction had removed records. `None` if there is no such batch.
     compacted_end: Option<Offset>,
 }
 
 impl Store {
-    /// Returns whether a batch is still corrupt. If it is not, removes it from
+    /// Returns whether the batch at `offset` is still corrupt. If it is not, removes it from
     /// [`Store::corruption`].
     ///
     /// # Errors
-    /// As [`Store::scrub`].
+    /// Fails like [`Store::scrub`], if the store is closed or SQLite reports an error.
     pub(crate) async fn recheck(
         &self,
         partition: TopicPartition,
@@ -76,15 +80,18 @@ impl Store {
         Ok(is_corrupt && from == offset)
     }
 
-    /// Rewrites the extent that contains a corrupt batch. `fetch` returns the batches of one other
-    /// replica, starting at an offset. Returns `None` if that replica has no matching copy, the
-    /// disk is full, or the log changed in the meantime.
+    /// Rewrites the extent (a run of consecutive batches in one segment) that contains a corrupt
+    /// batch. `fetch` returns the batches of one other replica, starting at an offset. Returns
+    /// `None` if that replica has no matching copy, the disk is full, or the log changed in the
+    /// meantime.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails like [`Store::read`], for example if the partition is unknown, the store is closed or
+    /// SQLite reports an error.
     ///
     /// # Cancel safety
-    /// Safe: the corrupt batch is replaced last, so an unfinished repair is repeated.
+    /// This method is cancel safe. The corrupt batch is replaced last, so after a cancellation it
+    /// is still corrupt, and the repair is repeated.
     pub(crate) async fn repair<F: Future<Output = Vec<Batch>>>(
         &self,
         corrupt: CorruptBatch,
@@ -103,9 +110,9 @@ impl Store {
 
         // Replicas compact independently, so copying only this range could bring back a deleted
         // key. For example, one replica may still have the key's old value, while the other has
-        // already removed the tombstone that deleted it. Therefore, if the log is compacted and the
-        // fetched batches differ in size from the local extent, copy the whole log from the other
-        // replica.
+        // already removed the tombstone that deleted it. So if the log is compacted and the
+        // replacement batches differ in total size from the local batches that they replace, copy
+        // the whole log from the other replica.
         let is_compacted = corrupt.is_compacted
             || piece.compacted_end.is_some()
             || self.clean(partition).await?.0.end > 0;
@@ -235,8 +242,9 @@ impl Store {
         Ok(Some(piece))
     }
 
-    /// Returns the extent that holds an offset, and the log start. A batch in the head is moved
-    /// into a segment first.
+    /// Returns the extent (a run of consecutive batches in one segment) that holds `offset`, and
+    /// the partition's log start. If the offset's batch is still in the head, it is first moved
+    /// into a segment.
     async fn extent_with(
         &self,
         partition: TopicPartition,

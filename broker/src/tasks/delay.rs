@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Starts and stops the schedulers as this broker gains and loses leadership, until cancelled.
+/// Runs a scheduler of delayed records for each partition of `__later` that this broker leads,
+/// until cancelled. Starts and stops the schedulers as leadership changes.
 ///
 /// # Errors
 /// Fails if the control task has exited. The process must then exit.

@@ -20,10 +20,11 @@ const TURN: Duration = Duration::from_millis(250);
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// Updates the indexes until cancelled.
+/// Updates the key indexes until cancelled.
 ///
 /// # Errors
-/// None: the index can always be rebuilt.
+/// Never fails. An indexing error is only logged, because the indexes can always be rebuilt from
+/// the logs.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
         let mut saved_at = Instant::now();

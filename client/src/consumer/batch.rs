@@ -9,7 +9,8 @@ use pubsub_api::wire::client::{Polled, ReadRecord};
 pub struct Batch {
     /// Records of one partition, in offset order. Empty if none arrived in time.
     pub records: Vec<ReadRecord>,
-    /// The partition that was polled. `None` for a standby, which has no partitions.
+    /// The partition that was polled. `None` if the consumer is a standby, which has no partitions
+    /// because other members of its group own them all.
     pub partition: Option<u32>,
     /// The replica that served the poll.
     pub replica: Option<BrokerId>,
@@ -17,9 +18,9 @@ pub struct Batch {
     pub broker: String,
     /// The number of readable records in the partition that have not been read yet.
     pub lag: u64,
-    /// The offset that is read next.
+    /// The offset of the next record to read from the partition.
     pub next_offset: Offset,
-    /// The group's committed offset, as known to the broker (−1: none).
+    /// The group's committed offset as known to the broker, or −1 if there is none.
     pub committed: i64,
     /// The number of attempts that failed before one succeeded.
     pub retries: u32,

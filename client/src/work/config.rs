@@ -40,7 +40,7 @@ impl WorkConfig {
         }
     }
 
-    /// Sets how many records are processed concurrently, [`WorkConfig::at_once`].
+    /// Sets [`WorkConfig::at_once`], the number of records that are processed concurrently.
     #[must_use]
     pub fn with_concurrency(self, records: usize) -> Self {
         Self {

@@ -85,9 +85,11 @@ pub enum Request {
         generation: i32,
         /// The next offset to read in each partition.
         offsets: Vec<(TopicPartition, i64)>,
-        /// One annotation for each offset, or empty if the coordinator cannot store annotations.
+        /// For each offset, the metadata and leader epoch that the client stores with it. Empty if
+        /// the coordinator cannot store these annotations.
         annotations: Vec<Annotation>,
-        /// The transaction that the offsets belong to. Its marker commits or aborts them.
+        /// The transaction that the offsets belong to, if any. The offsets stay pending until the
+        /// transaction's marker commits or aborts them.
         transaction: Option<InTransaction>,
     },
 }
@@ -107,10 +109,10 @@ pub enum Reply {
 /// Why a member's request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// The membership has ended, and its partitions are lost.
+    /// The member is no longer in the group, and has lost its partitions.
     #[error("the member is not in the group")]
     Unknown,
-    /// The member has joined again since that generation.
+    /// The request names an outdated generation, because the member has joined again since then.
     #[error("the generation id in the request is not the member's current generation id")]
     StaleGeneration,
     /// The member must join again to learn its partitions.
@@ -127,7 +129,7 @@ pub enum MemberError {
 pub struct Assignment {
     /// The assignor name from the member's `Join`.
     pub protocol: String,
-    /// Every subscribed topic, with the assigned partitions.
+    /// Every subscribed topic that exists, with the partitions that are assigned to the member.
     pub topics: Vec<(TopicName, Vec<u32>)>,
     /// The subscribed topics that do not exist, from the member's [`Options`].
     pub missing: Vec<TopicName>,
@@ -145,11 +147,11 @@ pub struct Call {
 pub enum Input {
     /// A member's request. It gets exactly one [`Action::Reply`].
     Request(Ticket, Request),
-    /// The outcome of an [`Action::Ask`].
+    /// The coordinator's response to an [`Action::Ask`], or the error if that request failed.
     Response(Call, Result<GroupReply, GroupError>),
 }
 
-/// What the shell must do.
+/// An action that the state machine returns for the broker to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(
     clippy::large_enum_variant,
@@ -163,7 +165,7 @@ pub enum Action {
     Reply(Ticket, Result<Reply, MemberError>),
 }
 
-/// The members that joined through this broker.
+/// The state of the Kafka group members that joined through this broker with the classic protocol.
 #[derive(Debug, Default)]
 pub struct Members {
     members: BTreeMap<MemberId, Member>,
@@ -187,7 +189,8 @@ struct Member {
     expires: Mono,
 }
 
-/// A membership in one topic.
+/// A member's state in one of its subscribed topics, for which the coordinator keeps a separate
+/// membership.
 #[derive(Debug)]
 struct Share {
     subscribed: Subscribed,
@@ -195,7 +198,7 @@ struct Share {
     partitions: Vec<u32>,
 }
 
-/// A request that waits for the coordinator.
+/// A member's request that is waiting for responses from the coordinator.
 #[derive(Debug)]
 struct Pending {
     request: Request,
@@ -228,7 +231,8 @@ impl Members {
     /// Returns the partitions that a member was assigned when it joined.
     ///
     /// # Errors
-    /// [`MemberError::Unknown`], or [`MemberError::StaleGeneration`].
+    /// Returns [`MemberError::Unknown`] if this broker does not know the member, and
+    /// [`MemberError::StaleGeneration`] if `generation` is not the member's current generation.
     pub fn assignment(
         &self,
         member: &MemberId,
@@ -578,8 +582,9 @@ impl Share {
     }
 }
 
-/// Returns the request that renews a membership. If `held` is `None`, the request starts a new
-/// membership under the member's name.
+/// Returns the coordinator request that renews a member's membership in one topic. `held` is the
+/// epoch and the partitions that the member currently has. If `held` is `None`, the request instead
+/// starts a new membership under the member's name.
 fn join(
     (group, id): &MemberId,
     (topic, partitions): (TopicId, u32),
@@ -588,9 +593,9 @@ fn join(
 ) -> GroupRequest {
     let (consumer, instance) = split(id);
     let (session_ms, options) = joining.unzip();
-    // A static member with an existing member id must not replace a newer process that has the same
-    // instance id. For such a member, always set `held`, which makes the coordinator reject the
-    // takeover.
+    // A static member that rejoins with an existing member id must not replace a newer process that
+    // has the same instance id. The coordinator rejects such a takeover only if `held` is set, so
+    // always set it for such a member.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join(JoinTopic {
         reader: Reader::Group(group.clone()),

@@ -36,7 +36,8 @@ pub(super) fn unique<K: Ord + Clone>(keys: Vec<K>) -> Vec<K> {
     flagged(keys).into_iter().map(|(key, _)| key).collect()
 }
 
-/// Returns each topic once, with each of its partitions once.
+/// Merges duplicates in a request's list of topics, so that each topic appears once, and each
+/// partition once within its topic. `merge` combines the values of a duplicate partition.
 pub(super) fn partitions<K: Ord + Clone, V>(
     topics: Vec<(K, Vec<(i32, V)>)>,
     mut merge: impl FnMut(&mut V, V),

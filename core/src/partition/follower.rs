@@ -128,10 +128,11 @@ impl Replicas {
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // The log may have lost records in a restart, and this is the first request from the
-            // current leader since then. In its first requests, the leader sets `item.from` to the
-            // log end that the leader had when it learned of this process. This log is therefore
-            // complete once it matches the leader's log up to `item.from`.
+            // The log may have lost records when this broker restarted, and this is the first
+            // request from the current leader since then. The leader's first requests start at the
+            // log end that the leader had when it learned of the restart. That offset is
+            // `item.from`. So once this log matches the leader's log up to `item.from`, it has
+            // regained any records that it lost.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
 
@@ -434,8 +435,9 @@ fn missing_part_of_gap(log: &Log, gap: &Batch) -> Option<Batch> {
     Some(gap.clone().keeping_receipts(|gap| gap.gap_from(end)))
 }
 
-/// Returns what must be removed from the log before the batch `first` can be appended. Fails with
-/// the batch's offset if that would remove records below the high watermark, which R5 forbids.
+/// Returns the cut that the log needs before the batch `first` can be appended. Fails with the
+/// batch's offset if the cut would remove records below the high watermark, because a log must
+/// never be truncated below its high watermark (R5).
 fn cut_for(log: &Log, first: &Batch) -> Result<Cut, Offset> {
     let base_offset = first.base_offset();
     if base_offset == log.end {

@@ -14,7 +14,7 @@ use super::replica::Replica;
 use super::timers::Timer;
 use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 
-/// The interval between requests on an idle link.
+/// The interval between keep-alive requests on an idle link, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 500;
 /// How long to wait for a new image after a follower has reported a newer leader epoch, in
 /// milliseconds. If the image still lacks that epoch afterwards, this broker sends a request to the

@@ -21,12 +21,13 @@ pub struct State {
     pub version: [u8; BROKERS],
     /// The topics that each broker knows, as a bit set.
     pub topics: [u8; BROKERS],
-    /// Topics whose creation was confirmed.
+    /// The topics whose creation was acknowledged to a client, as a bit set.
     pub confirmed: u8,
     pub created: u8,
 }
 
-/// One step.
+/// One step of the model: the network is cut or healed, or a broker starts an election, creates a
+/// topic, or gossips with another broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Cut,

@@ -49,12 +49,13 @@ struct Args {
     instead: Option<Instead>,
 }
 
-/// What runs instead of schedules.
+/// The tests that can run instead of the fault schedules.
 #[derive(Debug, Subcommand)]
 enum Instead {
-    /// Run the fault matrix.
+    /// Run the fault matrix, which tests each partial fault with each broker role and cluster size.
     Matrix {
-        /// Only the cells whose name contains one of these, comma-separated.
+        /// Only the cells (test cases of the matrix) whose name contains one of these strings,
+        /// comma-separated.
         #[arg(long, value_delimiter = ',', default_value = "")]
         cells: Vec<String>,
         /// Run only one shard of the cells, such as 2/6 for the second of six. All shards need the

@@ -1,4 +1,5 @@
-//! Authentication and authorization in a release with default values.
+//! Tests authentication and authorization in a Helm release that is installed with the chart's
+//! default values.
 
 use super::{OTHER_NAMESPACE, release, topic};
 use pubsub_tests::brokers::Brokers;

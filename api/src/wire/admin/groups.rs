@@ -48,7 +48,7 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// Describes a group.
+    /// Creates a group's status from its members, partitions and work queues.
     pub fn new(
         group_id: String,
         epoch: u64,

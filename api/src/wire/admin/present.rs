@@ -1,4 +1,4 @@
-//! Distinguishes a field that is `null` from one that is missing.
+//! Serde helpers that distinguish a JSON field that is `null` from a field that is missing.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

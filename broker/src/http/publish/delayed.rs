@@ -1,4 +1,5 @@
-//! Delayed publishes. Their records are stored in the internal topic until they are due.
+//! Publishes with a delay. Their records are stored in the internal topic `__later` until they are
+//! due.
 
 use super::Publish;
 use super::body::Body;
@@ -126,8 +127,8 @@ impl Publish<'_> {
         })
     }
 
-    /// Stores records in the internal topic. `first` is the index of the first record in the
-    /// request.
+    /// Stores some of a request's records in the internal topic for delayed records. `first` is the
+    /// index of `records[0]` among all records of the request.
     async fn put(
         &self,
         place: &DelayTarget,

@@ -43,7 +43,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment
 /// A request whose body has not been read yet.
 pub(crate) struct Call {
     pub(crate) method: Method,
-    /// The request target, as received.
+    /// The request's path and query. The router may have removed a `/v1` prefix from the path.
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     /// The request context, including the principal.
@@ -54,7 +54,7 @@ pub(crate) struct Call {
 
 /// A request whose body has arrived.
 pub(crate) struct Whole {
-    /// The request target, as received.
+    /// The request's path and query. The router may have removed a `/v1` prefix from the path.
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     /// The request context, including the principal.

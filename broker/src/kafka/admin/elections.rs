@@ -1,4 +1,4 @@
-//! ElectLeaders.
+//! Handles Kafka's ElectLeaders request.
 
 use super::{Admin, refused, select_partitions};
 use crate::kafka::{Begun, Conversation, deferred, now};
@@ -52,7 +52,7 @@ impl Conversation {
     }
 }
 
-/// Gives each partition the same value.
+/// Returns `topics` with `value` as the result of every partition.
 fn with<T: Clone>(topics: Vec<OfTopic<()>>, value: &T) -> Vec<OfTopic<T>> {
     let of_topic = |(name, partitions): OfTopic<()>| {
         (

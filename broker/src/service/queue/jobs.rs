@@ -36,7 +36,8 @@ impl Job {
 /// following records.
 const AHEAD_RECORDS: u32 = 200;
 
-/// Approximate read-ahead in bytes. See [`AHEAD_RECORDS`].
+/// The approximate number of bytes to read ahead into the cache. [`AHEAD_RECORDS`] limits the
+/// number of records.
 const AHEAD_BYTES: usize = 128 << 10;
 
 /// The threshold for reading ahead. If the records that a worker takes from one partition span
@@ -44,8 +45,9 @@ const AHEAD_BYTES: usize = 128 << 10;
 /// records in the span are read.
 const AHEAD_SPAN_MAX: u32 = 8;
 
-/// The maximum age of a cached page from which a record may be redelivered. If the page is older,
-/// the record is read from the log again, because it may have been deleted in the meantime.
+/// The maximum age of a cached page (the result of an earlier read from the log) from which a
+/// record may be redelivered. If the page is older, the record is read from the log again, because
+/// it may have been deleted in the meantime.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of reading the records of reserved jobs.
@@ -120,8 +122,8 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
             .extend(unread.iter().map(|job| job.receipt));
     }
 
-    // Each job references the whole page that contains its record, so the lease must cover the
-    // whole pages until the response is sent.
+    // Each job references the whole page (the result of one read from the log) that contains its
+    // record. The memory lease must therefore cover those pages in full until the response is sent.
     lease.resize(page_bytes);
 
     // The read quota counts records at their stored size, so subtract the per-job overhead of the
@@ -139,7 +141,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
     }
 }
 
-/// Groups jobs by partition, in offset order, so that one page can serve several of them.
+/// Groups jobs by partition, in offset order, so that one read from the log can serve several jobs.
 fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
     let mut sorted = taken.to_vec();
     sorted.sort_unstable();
@@ -152,9 +154,9 @@ fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
     partitions
 }
 
-/// Returns a page that contains the offset of `job`, from the cache if possible. `last` is the
-/// highest offset that the worker needs from this partition. A newly read page may extend beyond
-/// `last` because of read-ahead.
+/// Returns a page (the result of one read from the log) that contains the offset of `job`, from the
+/// cache if possible. `last` is the highest offset that the worker needs from this partition. A
+/// newly read page may extend beyond `last` because of read-ahead.
 async fn page(
     taking: &Taking,
     job: Reserved,

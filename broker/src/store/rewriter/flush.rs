@@ -19,8 +19,8 @@ use std::time::Instant;
 const BUSY_FRACTION: u64 = 8;
 
 impl Rewriter {
-    /// Flushes one of the head's two tables into segments if a flush is due, and returns whether it
-    /// did.
+    /// Moves the batches of one of the head's two tables into segments, if such a flush is due.
+    /// Returns whether a flush took place.
     pub(super) fn flush(&mut self) -> Result<bool, StoreError> {
         let Some(table) = self.freeze()? else {
             return Ok(false);
@@ -113,9 +113,9 @@ impl Rewriter {
     }
 }
 
-/// Removes a log's rows in the flushed head table `table` from `draft`. `extents` are the copies
-/// that the flush made of those rows. Returns the parts of `extents` whose rows were still in the
-/// head.
+/// Removes from `draft`, the pending change to one log, the rows that are in the flushed head table
+/// `table`. `extents` are the ranges in segments to which the flush copied those rows. Returns the
+/// parts of `extents` whose rows were still in the head.
 ///
 /// Since the copies were made, some rows may have been trimmed, truncated or moved out of the head.
 /// No row can have been replaced.

@@ -17,9 +17,9 @@ const TOKEN_BYTES_MIN: usize = 12;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     Accepted,
-    /// The same request can never succeed.
+    /// The endpoint rejected the record permanently, so retrying the same request cannot succeed.
     Rejected,
-    /// This record may succeed later.
+    /// The request failed for this record only, and a retry may succeed.
     RecordFailed,
     /// The endpoint is overloaded, down or misconfigured, so other records would probably fail too.
     EndpointFailed,

@@ -61,7 +61,8 @@ pub(super) struct ConsumerActivity {
 #[derive(Debug, Default)]
 pub(super) struct Work {
     topics: BTreeMap<QueueId, Topic>,
-    /// The partitions whose queues have changes that have not been added to an append yet.
+    /// The partitions whose queues have changes that are not yet part of an append to the
+    /// coordinator's log.
     changed: BTreeSet<(QueueId, u32)>,
     /// The number of waiting workers in all topics.
     takers: usize,
@@ -74,7 +75,7 @@ pub(super) struct Work {
     /// Counts how often any topic has restarted the scan of its partitions for jobs. Each new scan
     /// takes its number from this counter.
     scans: u64,
-    /// The newest metadata.
+    /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
     rules: Rules,
 }
@@ -357,8 +358,9 @@ impl Work {
         consumers.is_reading || consumers.has_pending_offsets || (has_consumer_commits && !is_queue)
     }
 
-    /// Sets a group's initial committed offsets in a topic, unless it already has jobs or offsets
-    /// there.
+    /// Makes a group's work queue start at the offsets in `ends`, one for each partition, by
+    /// committing the offset before each. Does nothing if the group already has stored jobs or
+    /// committed offsets in the topic.
     fn begin_at(
         &mut self,
         id: &QueueId,
@@ -547,7 +549,8 @@ impl Work {
         topic.settings = settings.unwrap_or_default();
     }
 
-    /// Replays a change to a queue, and returns the queue's committed offset.
+    /// Replays a logged change to a partition's queue, and returns the queue's committed offset. If
+    /// `changes` is `None`, deletes the queue and returns `None`.
     pub(super) fn replay(
         &mut self,
         id: QueueId,
@@ -567,7 +570,7 @@ impl Work {
         Some(queue.committed())
     }
 
-    /// Starts the timers after the log is replayed.
+    /// Starts the timers of all queues. Called after a new coordinator has replayed its log.
     pub(super) fn begin(&mut self, now: Mono) {
         for topic in self.topics.values_mut() {
             for queue in topic.queues.values_mut() {

@@ -1,4 +1,5 @@
-//! The faults of the matrix, and how the cluster's health endpoint must report each of them.
+//! The faults that the fault matrix test injects, and how the cluster's health endpoint must report
+//! each of them.
 
 use super::{Role, Roles};
 use crate::chaos::world::{FREE_BYTES_MIN, World};
@@ -7,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// The added latency in each direction.
+/// The latency that the `NetworkSlow` fault adds to a link, in each direction.
 const SLOW_LINK: Duration = Duration::from_millis(500);
 /// How long the CPU throttling fault stops a broker's process in each cycle. This is shorter than a
 /// broker's session timeout, so the broker misses some heartbeats but keeps its session.
@@ -19,13 +20,13 @@ pub(super) enum Fault {
     DiskSlow,
     DiskHung,
     DiskFull,
-    /// Cut off from all brokers.
+    /// The faulty broker is cut off from all other brokers.
     CutOff,
-    /// Cut off from all brokers and from discovery.
+    /// The faulty broker is cut off from all other brokers and from discovery.
     Isolated,
-    /// Other brokers cannot connect to the broker.
+    /// Other brokers cannot connect to the faulty broker.
     NoInbound,
-    /// The broker cannot connect to other brokers.
+    /// The faulty broker cannot connect to other brokers.
     NoOutbound,
     /// The faulty broker is cut off from all brokers except the controller. If the faulty broker is
     /// itself the controller, it keeps its link to one follower instead.

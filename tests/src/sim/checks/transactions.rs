@@ -1,5 +1,10 @@
-//! Checks the transaction invariants X1 to X3 and X5, by comparing the requests and responses of
-//! transactional producers with the committed logs.
+//! Checks the transaction invariants, by comparing the requests and responses of transactional
+//! producers with the committed logs:
+//!
+//! - Readers of committed records never see aborted or undecided transactions (X1).
+//! - A transaction commits everywhere or nowhere, and an acknowledged commit is kept (X2).
+//! - A fenced producer commits nothing (X3).
+//! - A replica's transaction state agrees with its log (X5).
 
 use super::logs::Extended;
 use super::{Checked, ensure};
@@ -16,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// it uses its own index in the list of all transactions as the offset.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    /// The index of its transactional id.
+    /// The index of the transaction's transactional id.
     pub name: usize,
-    /// Its producer.
+    /// The id and epoch of the transaction's producer.
     pub producer: ProducerEpoch,
     /// The unique value that identifies each of the transaction's batches.
     pub values: Vec<u64>,
@@ -36,10 +41,11 @@ pub struct Transaction {
     pub result: Option<(bool, String)>,
 }
 
-/// All transactions of a run.
+/// The state for checking the transaction invariants: all transactions of a simulation run, and the
+/// evidence of their outcomes.
 #[derive(Debug, Default)]
 pub struct TransactionChecks {
-    /// The transactions, by index.
+    /// All transactions of the run. Other fields refer to a transaction by its index in this list.
     pub all: Vec<Transaction>,
     /// For each batch value, the index of the transaction that wrote it.
     owners: BTreeMap<u64, usize>,
@@ -50,7 +56,8 @@ pub struct TransactionChecks {
     /// marker, `false` for an abort marker. The key is the batch's partition and offset.
     decided: BTreeMap<(TopicPartition, Offset), bool>,
     committed_values: BTreeSet<u64>,
-    /// The newest marker of each producer id in each partition.
+    /// The offset and transaction number of each producer's newest marker in each partition. The
+    /// key is the partition and the producer id.
     markers: BTreeMap<(TopicPartition, u64), (Offset, TransactionNumber)>,
 }
 
@@ -68,9 +75,11 @@ impl TransactionChecks {
     /// a response.
     ///
     /// # Errors
-    /// X1 if the transaction committed although its producer never requested a commit. X2 if
-    /// earlier evidence showed the opposite outcome. X3 if the transaction committed although its
-    /// producer was fenced.
+    /// Fails in these cases:
+    ///
+    /// - The transaction committed although its producer never requested a commit (X1).
+    /// - Earlier evidence showed the opposite outcome (X2).
+    /// - The transaction committed although its producer was fenced (X3).
     pub fn ended(&mut self, index: usize, commits: bool, evidence: String) -> Checked {
         let transaction = &mut self.all[index];
         let before = transaction
@@ -88,10 +97,12 @@ impl TransactionChecks {
         )
     }
 
-    /// Processes newly committed batches.
+    /// Processes the batches that were newly committed to a partition's log. Records each
+    /// transaction marker among them as evidence of its transaction's outcome.
     ///
     /// # Errors
-    /// As [`Self::ended`].
+    /// Fails like [`Self::ended`], if a marker contradicts earlier evidence, or commits a
+    /// transaction that must not commit.
     pub fn committed(&mut self, Extended { partition, batches }: &Extended) -> Checked {
         for batch in batches {
             let Some((producer, part)) = batch.transaction() else {
@@ -145,7 +156,8 @@ impl TransactionChecks {
     /// visible. `is_hidden` is whether the broker hid the batch from the reader.
     ///
     /// # Errors
-    /// X1.
+    /// Fails if the broker showed a marker or aborted records, hid committed records, or let the
+    /// reader reach a batch of an undecided transaction (X1).
     pub fn read(&self, partition: TopicPartition, batch: &Batch, is_hidden: bool) -> Checked {
         let is_visible = match batch.transaction() {
             None => Some(true),
@@ -188,7 +200,7 @@ impl TransactionChecks {
     /// when no transaction is open.
     ///
     /// # Errors
-    /// X2.
+    /// Fails if a committed transaction lacks one of its batches, which violates atomicity (X2).
     pub fn all_kept(&self) -> Checked {
         self.all
             .iter()
@@ -212,10 +224,12 @@ impl Transaction {
     }
 }
 
-/// Compares a replica's view with a scan of its log.
+/// Checks that a replica's view (the state that it exposes to readers) agrees with a scan of its
+/// log.
 ///
 /// # Errors
-/// X5.
+/// Fails if the view's open transactions, hidden batches, visible end or last stable offset differ
+/// from those that the scan finds (X5).
 pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
     // For each producer, the first marker after the current batch. The loop scans the log
     // backwards, so it sees each marker before the batches that the marker ends.

@@ -57,7 +57,8 @@ fn cast(world: &mut World) -> Flow<(TopicPartition, Vec<BrokerId>, Vec<BrokerId>
     Ok((partition, held, others))
 }
 
-/// Both replicas move to brokers that hold nothing yet, and then the previous replicas fail.
+/// Both replicas of a partition move to brokers that have none of its records yet. The brokers that
+/// previously held the replicas then fail.
 pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
     move_to(world, partition, &others[..2])?;

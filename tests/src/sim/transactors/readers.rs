@@ -11,8 +11,9 @@ use pubsub_core::partition::ReplicaView;
 use std::collections::BTreeMap;
 
 /// The time within which an abandoned transaction must be aborted, in milliseconds. It includes
-/// `LATE_MS`, because a delayed request may begin the transaction. It includes the timeout twice,
-/// because a new coordinator counts the timeout again from the last record.
+/// `LATE_MS`, the maximum delay of a request, because a delayed request may begin the transaction.
+/// It includes the longest transaction timeout twice, because a new coordinator restarts the
+/// timeout, counting from the last record.
 const FINISH_MS: u64 = LATE_MS + 2 * TIMEOUT_MS.1;
 
 impl World {

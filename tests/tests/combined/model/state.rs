@@ -12,7 +12,7 @@ pub(super) type Position = (usize, usize);
 #[derive(Default)]
 pub(super) struct Topic {
     pub(super) name: String,
-    /// Empty while the topic does not exist.
+    /// The log of each partition. Empty while the topic does not exist.
     pub(super) partitions: Vec<Log>,
     pub(super) compact: bool,
     pub(super) murmur2: bool,

@@ -103,7 +103,8 @@ fn scrape_job(monitor: &Value) -> Value {
     })
 }
 
-/// Starts Prometheus beside the release, and returns the URL of its API.
+/// Starts Prometheus to scrape the Helm release under test, and returns the URL of the Prometheus
+/// API.
 async fn start_prometheus(release: &Release, rules: &Value) -> String {
     let namespace = &release.namespace;
     let jobs: Value = namespace

@@ -1,4 +1,4 @@
-//! Command-line input as users type it.
+//! Tests of how the command-line tool handles the input that users type.
 
 use super::{CLUSTER, run, succeed, text};
 use pubsub_tests::cluster::Cluster;
