@@ -119,7 +119,7 @@ pub struct Opened {
     pub meta: MetaStore,
     /// The store of records.
     pub store: Store,
-    /// Recent events.
+    /// The reader for this broker's stored events.
     pub events: EventLog,
     /// The stored election state. Its boot counter `boot` has already been incremented and synced
     /// for this startup. On a new volume, the state has a new storage id and is otherwise empty.
@@ -227,7 +227,7 @@ impl Store {
     /// stored are not written again.
     ///
     /// # Errors
-    /// [`StoreError::Closed`].
+    /// Returns [`StoreError::Closed`] if the store has been closed.
     pub async fn name_topics(&self, names: Vec<(TopicId, TopicName)>) -> Result<(), StoreError> {
         self.threads
             .jobs
@@ -322,7 +322,7 @@ impl Store {
     /// Returns the start offset of each leader epoch in a log, in ascending order.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     pub(crate) async fn epochs(
         &self,
         partition: TopicPartition,
@@ -356,7 +356,7 @@ impl Store {
     /// log tracks in order to detect retries by idempotent producers.
     ///
     /// # Errors
-    /// See [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     pub(crate) async fn clean(
         &self,
         partition: TopicPartition,
@@ -372,10 +372,10 @@ impl Store {
     }
 
     /// Replaces batches below the high watermark with their compacted versions. Returns false if
-    /// any of the old batches has since been deleted or changed.
+    /// any of the old batches has been deleted or changed since the caller read it.
     ///
     /// # Errors
-    /// [`StoreError::Closed`].
+    /// Returns [`StoreError::Closed`] if the store has been closed.
     pub(crate) async fn compact(
         &self,
         partition: TopicPartition,
@@ -413,7 +413,7 @@ impl Store {
     /// Scans a log from its start for records that exceed the size or age limit in `kept`.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -441,11 +441,11 @@ impl Store {
             .collect()
     }
 
-    /// Returns the stored bytes under each storage key, by key id. The result is empty if no key is
-    /// configured.
+    /// Returns the number of stored bytes that are encrypted with each storage key, by key id. The
+    /// result is empty if no key is configured.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     pub(crate) async fn bytes_by_key(&self) -> Result<BTreeMap<String, u64>, StoreError> {
         match self.shared.sealer.has_keys() {
             true => self.readers.with(keys::bytes_by_key).await,
@@ -453,11 +453,11 @@ impl Store {
         }
     }
 
-    /// Counts the stored batches that are not encrypted. If a key is set, these were written before
-    /// it was set.
+    /// Counts the stored batches that are not encrypted. If a storage key is configured, these
+    /// batches were written before the key was configured.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     pub async fn plaintext_batches(&self) -> Result<u64, StoreError> {
         self.readers
             .with(|shared, sql| keys::count_batches(shared, sql, None, u64::MAX))
@@ -499,7 +499,7 @@ impl Store {
         self.space.has_reserve()
     }
 
-    /// Returns sizes and counts.
+    /// Returns the store's statistics: file sizes, free disk space and write counters.
     pub fn stats(&self) -> StoreStats {
         let length = |path: &PathBuf| std::fs::metadata(path).map_or(0, |found| found.len());
         let paths = &self.shared.segments.paths;
@@ -538,7 +538,8 @@ impl Store {
     /// [`StoreError::Closed`].
     ///
     /// # Errors
-    /// The writer's error if it exited for another reason, or a timeout.
+    /// Returns the writer thread's error if the thread exited because of a failure. Returns a
+    /// timeout error if it has not exited within `timeout`.
     pub async fn close(&self, timeout: Duration) -> Result<(), Arc<StoreError>> {
         self.readers.close();
         // An error means that the writer has already exited.

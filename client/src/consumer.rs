@@ -44,9 +44,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// them. The limit is divided among the assigned partitions, but a response may exceed its share in
 /// order to hold one record.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// If a poll is rejected because its topic, partition or offset does not exist, it is tried on
-/// other brokers, and fails only after at least this many rejections. A single rejection may come
-/// from a lagging broker that does not know about them yet.
+/// If a poll is rejected because its topic, partition or offset does not exist, the poll is retried
+/// on other brokers. It fails only after at least this many rejections. A single rejection may come
+/// from a lagging broker that does not yet know about the topic, partition or offset.
 const REFUSALS_MIN: usize = 3;
 
 /// Reads one topic. Created by [`crate::Client::consumer`].
@@ -138,10 +138,11 @@ impl Consumer {
     /// record.
     ///
     /// # Errors
-    /// See [`Consumer::poll`]. Nothing is changed.
+    /// Fails if the request for any partition fails, with the same error type as
+    /// [`Consumer::poll`]. The consumer's state is not changed.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// Safe: the consumer's state is not changed.
     pub async fn ends(&self) -> Result<BTreeMap<u32, Offset>, ConsumeError> {
         let deadline = self.transport.config().retry.deadline;
         let ends = self.assigned.iter().map(async |partition| {
@@ -282,7 +283,8 @@ impl Consumer {
     /// Commits `offset` as the last processed record of a partition.
     ///
     /// # Errors
-    /// See [`Consumer::commit`].
+    /// Fails if the partition now belongs to another consumer, or if the request fails. See
+    /// [`Consumer::commit`].
     ///
     /// # Cancel safety
     /// If the future is dropped, it is unknown whether the offset was committed. Repeating the
@@ -369,7 +371,8 @@ impl Consumer {
     /// They read the uncommitted records again.
     ///
     /// # Errors
-    /// See [`Consumer::commit`]. The membership then ends when its session expires.
+    /// Fails if the request to leave fails, with the same error type as [`Consumer::commit`]. The
+    /// membership then ends when its session expires.
     ///
     /// # Cancel safety
     /// If the future is dropped, it is unknown whether the consumer has left the group.
@@ -404,8 +407,8 @@ impl Consumer {
         }
     }
 
-    /// Converts the error of a failed request. If another consumer has taken over the consumer id,
-    /// stops all requests under that id.
+    /// Converts the error of a failed request into a `ConsumeError`. If another consumer has taken
+    /// over this consumer's id, also cancels the requests in flight and stops the heartbeats.
     fn failure(&mut self, error: CallError) -> ConsumeError {
         let error = ConsumeError::from(error);
         if let ConsumeError::TakenOver = error {

@@ -155,8 +155,8 @@ struct Shown {
 }
 
 impl Bearer {
-    /// Records that the broker at `url` requires a token. Returns whether the pod's token can be
-    /// sent to that broker.
+    /// Called when the broker at `url` has required a token. Returns whether the pod's service
+    /// account token may be sent to that broker. If so, later requests include the token.
     pub(crate) fn ask(&self, credentials: &Credentials, url: &str) -> bool {
         let has_one = matches!(credentials, Credentials::Pod(_)) && is_inside(url);
         self.asked.fetch_or(has_one, Ordering::Relaxed);

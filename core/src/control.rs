@@ -84,7 +84,8 @@ pub const VERSIONS: (u16, u16) = (1, 9);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A broker's durable state (E2). It is written as a whole and synced before any later action runs.
+/// A broker's durable state, which includes its election promises. The state is written as a whole
+/// and synced before any later action runs, so a promise is on disk before it is sent (E2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hard {
     /// The cluster that this volume belongs to, if it has joined one.
@@ -101,7 +102,8 @@ pub struct Hard {
     /// The candidate that this broker voted for in `epoch`. A candidate that restarts with a
     /// different volume counts as a different candidate.
     pub voted_for: Option<Voter>,
-    /// The newest accepted image.
+    /// The newest image that this broker has accepted from a controller. It may not be committed
+    /// yet.
     pub accepted: Option<Arc<Image>>,
     /// The position of the newest image that is known to be committed.
     pub committed: At,
@@ -110,7 +112,7 @@ pub struct Hard {
 /// The configuration of a control machine. See [`Control::new`].
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
-    /// The id of this process.
+    /// The id of this run of the broker process. It changes with every restart.
     pub run_id: RunId,
     /// The advertised base URL of the client listener.
     pub api_base: String,
@@ -123,7 +125,7 @@ pub struct ControlConfig {
     /// Oldest and newest feature level that this program reads and writes; [`VERSIONS`] in
     /// production.
     pub versions: (u16, u16),
-    /// Whether the shell encrypts the records that it stores.
+    /// Whether this broker encrypts the records that it stores.
     pub sealed: bool,
     /// Whether a newly created cluster requires clients to authenticate.
     pub identity: bool,
@@ -149,7 +151,8 @@ pub struct ControlConfig {
 pub enum Input {
     /// Time has passed. A tick is due at [`Control::deadline`], and extra ticks are harmless.
     Tick,
-    /// A message arrived. `from` is authenticated by the shell.
+    /// A message from another broker has arrived. The caller has already authenticated the sender,
+    /// `from`.
     Message {
         /// The sender.
         from: BrokerId,
@@ -166,12 +169,12 @@ pub enum Input {
     /// input is ignored if the founders are already known, or if this broker's volume already
     /// belongs to a cluster.
     Genesis(Vec<BrokerId>),
-    /// Brokers whose addresses the shell knows from the configuration or from discovery. They are
-    /// added to the known brokers. The list is only a hint: a broker that is not registered yet
-    /// announces itself to the brokers on it.
+    /// Brokers whose addresses this broker has learned from its configuration or from discovery.
+    /// They are added to the known brokers. The list is only a hint. Until this broker is
+    /// registered, it announces itself to the brokers on the list.
     Peers(Vec<BrokerId>),
-    /// A request to the discovery service has completed. For one request, the shell delivers
-    /// [`Input::Peers`] first, then this input, and then [`Input::Genesis`].
+    /// A request to the discovery service has completed. The results of one request arrive in this
+    /// order: [`Input::Peers`], this input, and then [`Input::Genesis`].
     Discovery {
         /// Whether the request succeeded.
         responded: bool,
@@ -179,7 +182,7 @@ pub enum Input {
     /// An admin request that reached this broker. The response is an [`Action::Reply`] with the
     /// same ticket.
     Propose {
-        /// Identifies the reply.
+        /// Identifies this request in the `Action::Reply` that responds to it.
         ticket: Ticket,
         /// The requested change.
         command: Command,
@@ -190,7 +193,7 @@ pub enum Input {
     /// majority of the voters have permanently lost their volumes. The response is an
     /// [`Action::Reply`].
     FoundAnew {
-        /// Identifies the reply.
+        /// Identifies this request in the `Action::Reply` that responds to it.
         ticket: Ticket,
         /// The brokers whose volumes are lost.
         lost: BTreeSet<BrokerId>,
@@ -226,8 +229,9 @@ pub enum Input {
     Stop,
 }
 
-/// An action for the shell, which must perform actions in order. If an [`Action::Persist`] fails,
-/// the process must exit without performing any later action.
+/// An action that the shell (the task that runs this state machine) must perform. Actions must be
+/// performed in order. If an [`Action::Persist`] fails, the process must exit without performing
+/// any later action.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Write and sync the durable state.
@@ -274,11 +278,12 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case")]
 pub enum Command {
-    /// Creates a topic. If the topic already exists with the same settings, succeeds with
-    /// `created: false`.
+    /// Creates a topic. If the topic already exists with the same settings, the command succeeds,
+    /// and the HTTP API reports `created: false`.
     CreateTopic {
         name: TopicName,
-        /// The id for the new topic, generated by the shell.
+        /// The id for the new topic. The state machine draws no random ids itself, so its caller
+        /// (the shell) generates this one.
         id: TopicId,
         /// The requested settings. Omitted settings get their defaults, or keep the values of an
         /// existing topic.
@@ -309,7 +314,7 @@ pub enum Command {
         change: TopicPatch,
         /// Change the topic only if its owner has this `uid`, or if it has no owner.
         owner_uid: Option<String>,
-        /// Replace the current owner.
+        /// Whether to replace the topic's current owner.
         take_ownership: bool,
     },
     /// Adds a replica to every partition of a topic; it joins the ISR once it has caught up.
@@ -342,24 +347,28 @@ pub enum Command {
         /// The topic's name.
         name: TopicName,
     },
-    /// Creates, replaces or deletes a grant. The outcome has no topic.
+    /// Creates, replaces or deletes a grant. No topic is affected, so `Outcome::topic` is the nil
+    /// UUID.
     SetGrant {
         /// The grant's name.
         name: String,
         /// The new grant. `None` deletes it.
         grant: Option<GrantSpec>,
     },
-    /// Replaces the keys that verify service account tokens. The outcome has no topic.
+    /// Replaces the keys that verify service account tokens. No topic is affected, so
+    /// `Outcome::topic` is the nil UUID.
     SetAccountKeys {
         /// The keys, as Kubernetes publishes them.
         keys: serde_json::Value,
     },
-    /// Records that a scheduled backup has succeeded. The outcome has no topic.
+    /// Records that a scheduled backup has succeeded. No topic is affected, so `Outcome::topic` is
+    /// the nil UUID.
     RecordBackup {
         /// The time of the backup, in milliseconds since 1970.
         at_ms: i64,
     },
-    /// Creates, replaces or deletes a tenant. The outcome has no topic.
+    /// Creates, replaces or deletes a tenant. No topic is affected, so `Outcome::topic` is the nil
+    /// UUID.
     SetTenant {
         /// The tenant's name.
         name: String,
@@ -367,13 +376,17 @@ pub enum Command {
         tenant: Option<Box<Tenant>>,
     },
     /// Drains a broker. Its leaderships and then its replicas move to other brokers, and no new
-    /// replicas are placed on it. A voter remains a voter. The outcome has no topic.
+    /// replicas are placed on it. A voter remains a voter. No topic is affected, so
+    /// `Outcome::topic` is the nil UUID.
     Drain { broker: BrokerId },
-    /// Cancels a drain and returns the broker to service. The outcome has no topic.
+    /// Cancels a drain and returns the broker to service. No topic is affected, so `Outcome::topic`
+    /// is the nil UUID.
     CancelDrain { broker: BrokerId },
-    /// Removes a drained and stopped broker from the image. The outcome has no topic.
+    /// Removes a drained and stopped broker from the image. No topic is affected, so
+    /// `Outcome::topic` is the nil UUID.
     ForgetBroker { broker: BrokerId },
-    /// Starts, continues or cancels a rebalance. The outcome has no topic.
+    /// Starts, continues or cancels a rebalance. No topic is affected, so `Outcome::topic` is the
+    /// nil UUID.
     Rebalance { request: rebalance::Rebalance },
     /// Lets rebalances move a topic's manually placed partitions.
     Unpin {
@@ -416,7 +429,7 @@ pub enum Command {
 pub struct Outcome {
     /// The position of the image that contains the result.
     pub at: At,
-    /// The affected topic.
+    /// The affected topic, or the nil UUID if the command affects no topic.
     pub topic: TopicId,
     /// Whether anything was changed.
     pub changed: bool,
@@ -502,7 +515,7 @@ pub enum Refusal {
     /// The change would exceed a tenant's quota. Nothing was changed.
     #[error("{detail}")]
     QuotaExceeded {
-        /// The tenant, the quota and its limit.
+        /// A message that names the tenant, the quota and its limit.
         detail: String,
     },
     /// The request is invalid.

@@ -34,7 +34,8 @@ pub struct Pusher {
 }
 
 impl Pusher {
-    /// Creates a pusher. With a secret, pushes are signed and encrypted.
+    /// Creates a pusher. Pushes are signed if `secret` is given. If `tls` is given, they are
+    /// encrypted for brokers that accept TLS.
     ///
     /// # Errors
     /// Fails if the HTTP client cannot be built.

@@ -228,9 +228,9 @@ pub enum Compression {
 /// How a record's key selects its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Partitioner {
-    /// The brokers' default.
+    /// Hashes the key with CRC-32C. This is the brokers' default.
     Crc32c,
-    /// As in Kafka's Java client.
+    /// Hashes the key with Murmur2, as Kafka's Java client does.
     Murmur2,
 }
 
@@ -419,7 +419,7 @@ impl JsonSchema for ByteSize {
     }
 }
 
-/// Returns the definition that is installed in a cluster.
+/// Returns the `Topic` CRD, as it is installed in a Kubernetes cluster.
 pub fn definition() -> CustomResourceDefinition {
     let mut definition = Topic::crd();
     for version in &mut definition.spec.versions {

@@ -30,7 +30,8 @@ use tracing::{debug, info, warn};
 
 /// The number of renewals per lease duration.
 const RENEWALS: u32 = 5;
-/// A holder that cannot renew stops after this many thirds of the lease duration.
+/// If the holder cannot renew the Lease, it stops being the active operator after this many thirds
+/// of the lease duration.
 pub const RENEW_SHARE: u32 = 2;
 /// The timeout for one request to the API server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ enum Decision {
     Wait(Duration),
 }
 
-/// The observer of a Lease, and the time of the observation.
+/// The operator that is reading a Lease (the observer), and the time at which it reads it.
 #[derive(Clone, Copy, Debug)]
 struct Observation<'a> {
     me: &'a str,
@@ -170,7 +171,8 @@ pub struct LeaseLock {
     name: String,
     identity: String,
     duration: Duration,
-    /// The last version seen, and when it was first seen.
+    /// The last resource version of the Lease that this operator has seen, and when it first saw
+    /// that version.
     seen: Option<(String, Instant)>,
     /// The Lease as this operator wrote it, and when that request began.
     held: Option<(Lease, Instant)>,
@@ -391,8 +393,9 @@ impl LeaseLock {
         why
     }
 
-    /// Renews the Lease once. Returns `Err(Some)` if the Lease must be acquired again or has
-    /// another holder, and `Err(None)` if its state is unknown.
+    /// Renews the Lease once. Returns `Err(Some(reason))` if the Lease is lost, because it has
+    /// another holder or was deleted or reverted. Returns `Err(None)` if a request failed and the
+    /// Lease's state is unknown.
     async fn renew(&mut self, lease: Lease) -> Result<(), Option<String>> {
         let identity = self.identity.clone();
         let error = match self.write(Some(&lease), &identity, self.duration).await {

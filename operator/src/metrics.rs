@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 /// The metric label for the outcome of a reconciliation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OutcomeLabel {
-    /// The reason of the `Programmed` condition.
+    /// The name of the outcome, such as `settled`, `pending` or `rejected`.
     pub outcome: &'static str,
 }
 
@@ -46,19 +46,20 @@ pub struct Metrics {
     pub queue_depth: Gauge,
     /// The time from first seeing a spec until its object was ready.
     pub ready_seconds: Histogram,
-    /// Objects, by the status of their `Ready` condition.
+    /// The number of Topic objects, by the status of their `Ready` condition.
     pub topics: Family<ReadyLabel, Gauge>,
-    /// Topics of the brokers that no object owns.
+    /// The number of topics on the brokers that no Topic object owns.
     pub unmanaged: Gauge,
     /// Topics that were changed outside the operator and then corrected.
     pub drifts: Counter,
-    /// Objects whose finalizer was removed without deleting their topic.
+    /// The number of deleted Topic objects whose finalizer was removed although their topic may
+    /// still exist.
     pub released: Family<CauseLabel, Counter>,
     /// Whether this operator holds the Lease.
     pub leading: Gauge,
-    /// Brokers whose event feed is connected.
+    /// The number of brokers whose event feed the operator is connected to.
     pub feeds_heard: Gauge,
-    /// Status writes.
+    /// The number of times that the operator has written a Topic's status.
     pub status_writes: Counter,
     /// The wanted number of managed brokers.
     pub brokers_wanted: Gauge,

@@ -39,12 +39,12 @@ curl() {
 #[derive(Debug)]
 struct Block {
     language: String,
-    /// The number of its first line.
+    /// The line number, in the document, of the first line inside the block.
     line: usize,
     text: String,
     /// The broker to add before the block runs, as given by a line `<!-- broker 4 joins -->`.
     new_broker: Option<u32>,
-    /// The language and text of the expected-output block that directly follows it.
+    /// The language and text of the expected-output block that directly follows this block.
     shown: Option<(String, String)>,
 }
 
@@ -330,9 +330,10 @@ fn rust_project(directory: &Path, guide: &[Block]) {
         .replace("../pubsub/client", client.to_str().unwrap());
     std::fs::create_dir_all(directory.join("src")).unwrap();
     let package = "[package]\nname = \"orders\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n";
-    // The project gets a copy of the workspace's lock file, so that Cargo downloads nothing. Its
-    // dependencies use different features than the workspace, so Cargo must compile them again.
-    // This profile does that without optimization or debug information.
+    // The project gets a copy of the workspace's lock file, so that Cargo downloads nothing. The
+    // project enables different features of its dependencies than the workspace does, so Cargo must
+    // compile the dependencies again. This profile compiles them without optimization or debug
+    // information.
     let profile = "[profile.dev]\ndebug = false\n";
     std::fs::write(
         directory.join("Cargo.toml"),

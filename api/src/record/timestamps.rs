@@ -19,7 +19,7 @@ pub enum TimeQuery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timestamped {
     pub offset: Offset,
-    /// In milliseconds since the Unix epoch.
+    /// The record's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     /// The epoch of the leader that appended the record.
     pub leader_epoch: LeaderEpoch,
@@ -73,10 +73,10 @@ impl TimeSearch {
         self.found
     }
 
-    /// Examines the next stored batch.
+    /// Examines the next stored batch, and updates the search's result.
     ///
     /// # Errors
-    /// Same as [`Batch::plain`].
+    /// Fails if the batch cannot be decompressed or is malformed, as [`Batch::plain`] does.
     pub fn examine(&mut self, batch: &Batch) -> Result<(), BatchError> {
         if batch.is_gap()
             || self

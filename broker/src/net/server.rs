@@ -1,4 +1,4 @@
-//! Serving a listener with HTTP/1.1 and HTTP/2, and other small tasks of a running broker.
+//! Accepts connections on a listener, and serves HTTP/1.1 and HTTP/2 on them.
 
 use crate::auth::Via;
 use crate::net::connection::Connection;
@@ -89,8 +89,8 @@ where
 
                 if encryption.only && !via.encrypted {
                     let refusal = service_fn(async |_: Request<Incoming>| Ok::<_, Infallible>(only_encrypted()));
-                    // Ignore errors. The client is rejected even if it disconnects before it
-                    // receives the error response.
+                    // Ignore errors. The connection only serves to send the error response, and it
+                    // does not matter if the client disconnects before it receives that response.
                     let _ = builder.serve_connection(TokioIo::new(stream), refusal).await;
                 } else {
                     serve_connection(&builder, (stream, via), service, handle, &cancel).await;

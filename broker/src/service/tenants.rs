@@ -13,7 +13,8 @@ impl Service {
     /// monitor the cluster.
     ///
     /// # Errors
-    /// 401 or 503.
+    /// Fails with 401 if the caller is not authenticated, and with 503 if this broker has not
+    /// joined a cluster yet.
     pub(crate) async fn tenants(&self, cx: &Context) -> ServiceResult<Vec<TenantDescription>> {
         cx.is_authenticated()?;
         let image = self.image().await?;
@@ -30,7 +31,9 @@ impl Service {
     /// Returns one tenant. The caller must be a member or have the permission to monitor.
     ///
     /// # Errors
-    /// 401; 403, whether or not the tenant exists; 404; 503.
+    /// Fails with 401 if the caller is not authenticated. Fails with 403 if the caller lacks
+    /// permission, whether or not the tenant exists. Otherwise fails with 404 if the tenant does
+    /// not exist, or with 503 if this broker has not joined a cluster yet.
     pub(crate) async fn tenant(
         &self,
         cx: &Context,

@@ -14,16 +14,18 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of bytes that a search reads at a time.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// If an offset range spans at least this many extents, `count_bytes` does not measure its size. A
-/// reader with that much left to read is far behind in any case.
+/// If an offset range spans at least this many extents (ranges of consecutive batches in a
+/// segment), `count_bytes` does not measure its size. An exact size is not needed, because a reader
+/// with that much left to read is far behind in any case.
 const COUNTED_EXTENTS_MAX: usize = 32;
 
 impl Store {
     /// Searches the records in `offsets` by timestamp, using the timestamps that Kafka clients see.
-    /// Reads only the extents whose timestamp bounds allow a match.
+    /// Reads only the extents (ranges of consecutive batches in a segment) whose timestamp bounds
+    /// allow a match.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -108,7 +110,7 @@ impl Store {
     /// exact.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -158,8 +160,11 @@ impl Store {
     }
 }
 
-/// Finds the extent or head batch whose timestamp upper bound matches the query, and returns the
-/// part of `offsets` that it covers.
+/// Finds the part of the log that a timestamp search must read next, and returns its offsets,
+/// limited to `offsets`. The part is either one batch in the head, or one extent (a range of
+/// consecutive batches in a segment). Each part has an upper bound on its timestamps. For
+/// `AtOrAfter`, the first part whose bound is at least the given time is chosen. For `Greatest`,
+/// the part with the highest bound is chosen.
 fn span(
     shared: &Shared,
     sql: &Connection,

@@ -136,7 +136,7 @@ fn batch(base: Offset, count: u64, epoch: u32) -> Batch {
         .unwrap()
 }
 
-/// A batch of one record with a value of that length.
+/// Returns a batch of one record whose value is `bytes` bytes long.
 fn large(base: Offset, bytes: usize) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", ValueKind::Bytes, &vec![b'x'; bytes]);

@@ -41,7 +41,8 @@ impl Failed {
         }
     }
 
-    /// Another name for [`Failed::permanent`].
+    /// Returns a permanent failure: the record is dead-lettered without further attempts. This is
+    /// an alias of [`Failed::permanent`].
     pub fn hopeless(reason: impl Display) -> Self {
         Self::permanent(reason)
     }
@@ -55,7 +56,7 @@ impl Failed {
         }
     }
 
-    /// Another name for [`Failed::release`].
+    /// Releases the record without counting the attempt. This is an alias of [`Failed::release`].
     pub fn not_tried(reason: impl Display) -> Self {
         Self::release(reason)
     }
@@ -97,7 +98,8 @@ impl Failed {
         &self.reason
     }
 
-    /// Converts the failure to the verdict for the record with this receipt.
+    /// Converts the failure to the verdict that is sent to the broker: retry, dead-letter or
+    /// release. `receipt` identifies the delivery of the record.
     pub(super) fn verdict(self, receipt: String) -> Verdicts {
         let reason = Some(self.reason).filter(|reason| !reason.is_empty());
         match self.then {

@@ -24,13 +24,13 @@ impl Draft {
         }
     }
 
-    /// Returns the image with all operations applied so far. Its position is `at` once any
-    /// operation was added.
+    /// Returns the image with all operations applied so far. Once an operation has been added, the
+    /// image has the draft's position `at` instead of the base image's position.
     pub(crate) fn image(&self) -> &Image {
         self.changed.as_ref().unwrap_or(&self.base)
     }
 
-    /// Returns the position of the resulting image.
+    /// Returns the position, in the metadata history, of the image that this draft produces.
     pub(crate) fn at(&self) -> At {
         self.at
     }

@@ -10,8 +10,9 @@ use super::state::Role;
 use crate::ids::{BrokerId, TopicId};
 use crate::rules::{Rules, Weakening};
 
-/// Returns the operation that removes a broker from the image (B2), or none if the broker is not in
-/// the image.
+/// Returns the operation that removes a broker from the image, or no operation if the broker is not
+/// in the image. The broker must be drained first, because every replica must be on a registered
+/// broker (B2).
 pub(super) fn forget(
     image: &Image,
     broker: BrokerId,

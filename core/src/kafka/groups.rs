@@ -44,7 +44,7 @@ impl<'a> FindCoordinator<'a> {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Returns [`Malformed`] if the request is truncated or invalid.
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         if v >= 4 {
             let transactions = from.i8()? != 0;
@@ -165,7 +165,7 @@ pub struct JoinGroup<'a> {
     pub session_ms: u64,
     /// How long a rebalance waits for the member, in milliseconds.
     pub rebalance_ms: u64,
-    /// The protocol type.
+    /// The group's protocol type, such as `consumer`.
     pub kind: &'a str,
     /// The assignors that the member supports, without duplicates. Each name is paired with the
     /// metadata that the member provides to that assignor.
@@ -176,7 +176,7 @@ impl<'a> JoinGroup<'a> {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Returns [`Malformed`] if the request is truncated or invalid.
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let group = from.string()?;
         let session_ms = u64::try_from(from.i32()?).unwrap_or_default();
@@ -250,7 +250,8 @@ pub enum Joined {
     ByMember(Generation),
 }
 
-/// Writes the result of a join, with the group's protocol type.
+/// Writes a JoinGroup response. On success, `joined` holds the group's protocol type and the result
+/// of the join.
 pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>, member: &str) {
     let (number, protocol, led) = match joined {
         Ok((_, Joined::ByCoordinator(number, protocol))) => (*number, Some(protocol), None),
@@ -262,9 +263,9 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
         Err(_) => (-1, None, None),
     };
     let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
-    // If the assignment already exists, the leader must not compute a new one. Before version 9,
-    // the response has no field to request that. So do not tell such a client that it is the
-    // leader, and send it the response of an ordinary member.
+    // If the assignment already exists, the group leader must not compute a new one. Before version
+    // 9, the response has no field that tells the leader to skip the assignment. A leader that uses
+    // such a version therefore gets the response of an ordinary member.
     let led = led.filter(|_| v >= 9 || !skips);
     if v >= 2 {
         to.i32(0);
@@ -307,7 +308,7 @@ impl<'a> Member<'a> {
     /// Reads the first fields of a Heartbeat, SyncGroup or OffsetCommit request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Returns [`Malformed`] if the request is truncated or invalid.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
         Ok(Self {
             group: from.string()?,
@@ -323,7 +324,7 @@ impl<'a> Member<'a> {
 pub struct SyncGroup<'a> {
     /// The requesting member.
     pub member: Member<'a>,
-    /// The protocol type, from version 5.
+    /// The group's protocol type, such as `consumer`. Requests have this field from version 5 on.
     pub kind: Option<&'a str>,
     /// The assignments that the group leader supplies, as pairs of a member id and that member's
     /// encoded assignment. Each member id appears once.
@@ -334,7 +335,7 @@ impl<'a> SyncGroup<'a> {
     /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`].
+    /// Returns [`Malformed`] if the request is truncated or invalid.
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let member = Member::read(from)?;
         let mut since = |first| {
@@ -403,7 +404,7 @@ pub type Leaving = (String, Option<String>);
 /// Reads a LeaveGroup request. Returns the group and the leaving members.
 ///
 /// # Errors
-/// [`Malformed`].
+/// Returns [`Malformed`] if the request is truncated or invalid.
 pub fn leave_group<'a>(
     from: &mut Reader<'a>,
     v: i16,

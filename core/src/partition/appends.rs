@@ -115,8 +115,8 @@ impl Replicas {
             return;
         }
 
-        // An append is urgent, and is not held back to form a larger batch, unless its publisher
-        // has to wait for followers anyway.
+        // An append whose publisher has to wait for followers anyway may be held back to form a
+        // larger batch. Any other append is urgent, and is not held back.
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
         let is_alone = leading.is_none_or(|leading| leading.isr.len() < 2);
         let is_urgent = append.acks != Acks::All || is_alone;
@@ -149,8 +149,8 @@ impl Replicas {
         Ok(())
     }
 
-    /// Records that the broker has passed in all waiting inputs, so the publishes that were
-    /// collected from them may now be appended.
+    /// Notes that the broker has passed all waiting inputs to the state machine. The publishes
+    /// among those inputs may now be appended.
     pub(super) fn flush(&mut self, now_ms: i64) {
         self.wall = now_ms.checked_sub_unsigned(self.now).unwrap_or(now_ms);
         self.rounds.flushed();
@@ -334,7 +334,8 @@ impl Replicas {
         is_syncing || leading.isr.iter().any(has_batch_in_flight)
     }
 
-    /// Appends a group to the log as one batch, and queues its publishers for acknowledgement.
+    /// Merges the appends in `group` into one batch, and appends that batch to the log. Queues each
+    /// append to be acknowledged.
     fn place(&mut self, partition: TopicPartition, group: Vec<Append>, now_ms: i64) {
         if group.is_empty() {
             return;
@@ -344,7 +345,8 @@ impl Replicas {
             return;
         };
 
-        // The batch gets its final bytes here. Followers store the same bytes (R2).
+        // Build the batch in its final form, including compression. Followers store these bytes
+        // unchanged, so that all replicas hold identical records (R2).
         let mut base_offset = log.end;
         let leader_epoch = log.leader_epoch;
         let mut batch = merged(&group, base_offset, leader_epoch, now_ms);
@@ -406,8 +408,9 @@ impl Replicas {
         self.acknowledge_now(partition, immediate);
     }
 
-    /// Starts the lag timers of the ISR members after an append, and wakes their links. The timers
-    /// run until the members catch up.
+    /// Called after an append. Starts a lag timer for each in-sync follower that has none running,
+    /// and schedules replication to the followers. A follower's timer runs until the follower
+    /// catches up.
     fn note_appended(&mut self, partition: TopicPartition) {
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
@@ -425,7 +428,8 @@ impl Replicas {
     }
 }
 
-/// Returns the records of a group as one batch, with their offsets, leader epoch and timestamp.
+/// Merges the appends in `group` into one batch, and sets the batch's offsets, leader epoch and
+/// timestamp.
 fn merged(group: &[Append], base_offset: Offset, epoch: LeaderEpoch, now_ms: i64) -> Batch {
     if let [single] = group {
         if single.restored {

@@ -18,11 +18,11 @@ use crate::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
-/// The memory that a receipt uses with its index entry, in bytes. `ROW_WEIGHT` is the overhead of a
-/// row beyond its receipts.
+/// The memory that one receipt and its index entry use, in bytes. Receipts are grouped in rows, and
+/// each row uses another `ROW_WEIGHT` bytes.
 const RECEIPT_WEIGHT: usize = 128;
 const ROW_WEIGHT: usize = 384;
-/// How often expired rows are removed.
+/// How often expired receipts are removed, in milliseconds.
 const SWEEP_MS: u64 = 1_000;
 
 // Check at compile time that all receipts of a broker fit in one replication request. Compaction
@@ -38,7 +38,7 @@ const _: () = assert!(
 /// batches, its key is counted once for each batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
-    /// Keys that are remembered.
+    /// The number of idempotency keys that the broker currently remembers.
     pub remembered: usize,
     /// The number of keys that were evicted before their deduplication window ended, since the
     /// process started.
@@ -87,7 +87,8 @@ pub(super) struct Table {
     evicted: usize,
     next_id: u64,
     sweep_at: Mono,
-    /// Rows that the next write deletes from the disk.
+    /// The ids of the receipt rows that were removed from memory, and that the next write must
+    /// delete from disk.
     pub(super) removed: Vec<u64>,
 }
 
@@ -205,7 +206,8 @@ impl Table {
         }
     }
 
-    /// Iterates over the ids of the rows whose batches start in a range of offsets.
+    /// Iterates over the ids of the receipt rows that belong to the batches of `partition` that
+    /// start within `offsets`.
     fn within(
         &self,
         partition: TopicPartition,

@@ -1,4 +1,5 @@
-//! Decides which of two logs holds all committed records, given that at least one of them is intact
+//! Decides which of two replicas' logs holds all committed records, given that at least one of them
+//! is intact. A restarted replica may lead only once its log is known to hold all committed records
 //! (R7).
 //!
 //! If one log is a prefix of the other, the longer log is chosen. If the logs differ at an offset,
@@ -89,8 +90,9 @@ impl LogSummary {
     }
 
     /// Returns the offset below which this log does not know the leader epochs of its records. That
-    /// is the log start if the log was reset, and 0 otherwise. Records below the log start are
-    /// deleted, so a comparison treats them as equal to the records of any other log.
+    /// is the log start if the log was reset (emptied and restarted at a later offset), and 0
+    /// otherwise. Records below the log start are deleted, so a comparison treats them as equal to
+    /// the records of any other log.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

@@ -65,7 +65,8 @@ impl Trace {
         self.hash
     }
 
-    /// Removes and returns the last lines.
+    /// Removes and returns the trace's most recent lines of text. The result is empty if the run is
+    /// not verbose.
     pub(crate) fn take_lines(&mut self) -> Vec<String> {
         self.lines.take().map(Vec::from).unwrap_or_default()
     }

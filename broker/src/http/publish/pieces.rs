@@ -44,8 +44,9 @@ pub(super) fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>) {
 }
 
 impl Publish<'_> {
-    /// Returns one batch per partition, with the indexes of its records in the request.
-    /// `records[0]` has the index `first`.
+    /// Splits `records` into one batch per partition. Returns each partition with its batch, and
+    /// with the indexes that the batch's records have in the request. `first` is the index of
+    /// `records[0]` in the request.
     pub(super) fn batches(
         &self,
         records: &[NewRecord<'_>],

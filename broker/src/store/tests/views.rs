@@ -1,5 +1,5 @@
-//! Tests the views as seen from plain `sqlite3`. None of the store's SQL functions are registered
-//! on these connections.
+//! Tests the store's SQL views as a plain `sqlite3` client sees them. The tests' connections
+//! therefore register none of the store's custom SQL functions.
 
 use super::*;
 

@@ -182,8 +182,8 @@ impl World {
                 }
                 // This request belongs to a transaction that has already ended, and retention has
                 // deleted the transaction's marker. Without the marker, the partition cannot
-                // recognize the request as late, so the simulator drops it. If the request repeats
-                // the marker, report it as written.
+                // recognize the request as late, so the simulator drops the request. If the dropped
+                // request is a repeated write of the marker, report that write as successful.
                 if batch.is_marker() {
                     self.transactor_appended(ticket, None);
                 }

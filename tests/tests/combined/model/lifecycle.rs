@@ -231,7 +231,7 @@ impl Run {
             .await
     }
 
-    /// Lets retention remove every record.
+    /// Sets a short retention time, so that retention deletes every record of a topic.
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
         // Use a retention time of one second, not less. A retention check that starts with this
         // setting may still be running when the next test operation publishes records. Those
@@ -371,10 +371,10 @@ impl Run {
     /// unchanged, except that jobs that were in flight are delivered again with the same attempt
     /// number.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        // A delayed record may be pending for a partition that could end in transaction markers. If
-        // so, wait for the record to arrive before the backup. Whether the restore includes those
-        // markers depends on whether the record arrives before the backup, and the model could not
-        // predict that.
+        // The delayed record that is still pending may be due for a partition whose log could end
+        // in transaction markers. A restore includes those trailing markers or not, depending on
+        // whether the record is delivered before the backup. The model cannot predict that, so in
+        // this case wait for the delivery first.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
             let model = &self.topics[*topic];
             let log = &self.topics[*topic].partitions[*partition];

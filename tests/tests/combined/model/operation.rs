@@ -43,7 +43,7 @@ pub(super) enum Membership {
 pub(super) enum Ending {
     Commit,
     Abort,
-    /// Another producer takes over its transactional id.
+    /// Another producer takes over the transactional id of the transaction's producer.
     Replace,
 }
 
