@@ -95,14 +95,16 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
             if flush_messages(&mut socket, topic).await?.as_ref() == Some(&value) {
                 continue;
             }
-            // The first FindCoordinator request creates the internal log.
+            // Send a FindCoordinator request, because Kafka creates the internal topic only when it
+            // receives the first such request.
             let mut body = Writer::bare();
             body.string("bench").i8(key_type);
             socket
                 .call(Api::FindCoordinator, 1, &body.into_bytes())
                 .await?;
             let mut body = Writer::bare();
-            // The request has one topic with one SET operation, and `validate_only` is false.
+            // Encode a request that sets `flush.messages` for one topic. The request has a single
+            // SET operation, and `validate_only` is false.
             body.i32(1)
                 .i8(TOPIC)
                 .string(topic)
@@ -174,8 +176,8 @@ fn brokers(from: &mut Reader<'_>) -> anyhow::Result<usize> {
 /// Returns the leader and replicas of each partition of a topic.
 ///
 /// # Errors
-/// Fails if the request fails, and keeps failing until every partition has its preferred leader and
-/// all replicas are in sync.
+/// Fails if the request fails. Also fails while a partition is not led by its preferred leader or
+/// has a replica that is out of sync, so the caller must retry.
 pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec<Placement>> {
     let response = metadata(&mut Socket::open(address).await?, &[topic]).await?;
     let mut from = Reader::new(&response, false);
@@ -213,10 +215,10 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
     Ok(placements)
 }
 
-/// Creates the NATS stream unless it exists, and returns its placement.
+/// Creates the NATS stream unless it exists, and returns its leader and replicas.
 ///
 /// # Errors
-/// Fails if the request fails, and keeps failing until the stream has a leader.
+/// Fails if the request fails. Also fails while the stream has no leader, so the caller must retry.
 pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
     let settings =
         json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});

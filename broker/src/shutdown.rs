@@ -85,7 +85,8 @@ impl Tasks {
         }
     }
 
-    /// Returns the shutdown signals for links.
+    /// Returns the state that links to other brokers observe during shutdown: when to stop
+    /// accepting appends, which requests still need a response, and when to close.
     pub(crate) fn ending(&self) -> Ending {
         Ending {
             closing: self.listeners.clone(),
@@ -252,8 +253,9 @@ async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
 
 /// Starts a watchdog thread that exits the process if shutdown takes longer than `END_MAX`.
 ///
-/// The process supervisor would eventually kill a hung process too, but possibly much later. Its
-/// grace period can be long, because it must also cover any wait before the stop signal is sent.
+/// A process supervisor, such as Kubernetes, would eventually kill a hung process too, but possibly
+/// much later. The supervisor's grace period can be long, because it must also cover any time that
+/// the supervisor waits before it sends the stop signal.
 pub(crate) fn end_at_last() {
     let ending = std::thread::Builder::new()
         .name("pubsub-end".to_owned())
@@ -288,7 +290,8 @@ async fn input_ended() {
         // If the receiver was dropped, the process is already exiting.
         let _ = ended.send(copied.is_ok());
     });
-    // An error means that the thread has exited, which counts as the end of the input.
+    // Ignore an error. It means that the thread exited without sending a result, which also counts
+    // as the end of the input.
     let _ = end.await;
 }
 

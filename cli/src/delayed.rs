@@ -73,7 +73,7 @@ pub(crate) struct Target {
     connection: Connection,
 }
 
-/// Runs one of the commands.
+/// Runs a subcommand of `pubsub delayed`.
 pub(crate) async fn run(command: DelayedCommand) -> Result<(), Failure> {
     match command {
         DelayedCommand::List {

@@ -187,8 +187,9 @@ impl NewRecord {
     }
 
     /// Marks the record as a copy of a Kafka record. Brokers before 0.3.0 reject such a record, and
-    /// so does a producer with a delay. In [`crate::producer::Producer::publish_many`], either all
-    /// records or none must be such copies.
+    /// so does a producer that is configured to delay its records. In one call of
+    /// [`crate::producer::Producer::publish_many`], either all records must be such copies, or
+    /// none.
     #[must_use]
     pub fn kafka_form(mut self, form: KafkaForm) -> Self {
         self.kafka = Some(Box::new(form));
@@ -245,7 +246,8 @@ impl NewRecord {
         }
     }
 
-    /// Returns the record as it is sent, apart from its [`KafkaForm`].
+    /// Returns the record in the form in which it is sent in a publish request. The result does not
+    /// include the record's [`KafkaForm`].
     pub fn wire(&self) -> PublishRecord<'_> {
         let (key, key_encoding) = match self.key_bytes().map(|key| (key, str::from_utf8(key))) {
             None => (None, None),

@@ -15,14 +15,14 @@ pub enum Feature {
     Grants,
     /// Logs hold batches in Kafka's format.
     KafkaBatches,
-    /// Logs have gaps between their offsets.
+    /// Logs can be compacted, which leaves gaps between their offsets.
     Compaction,
     /// Brokers store the state of work queues, and delayed records.
     Queues,
-    /// A work queue can use the setting `dead_letters=all`, with which a group receives the dead
-    /// letters of all groups.
+    /// A work queue can use the setting `dead_letters=all`. A group with that setting that reads a
+    /// dead-letter topic receives the dead letters of all groups, not only its own.
     AllDeadLetters,
-    /// Batches and the progress of consumers can be imported.
+    /// Batches and the progress of consumers can be imported from a backup.
     Backups,
     /// Delayed records can be cancelled. This needs brokers to log which records they are about to
     /// deliver, and older brokers deliver records without doing so.
@@ -30,7 +30,7 @@ pub enum Feature {
     /// Replicas store which idempotency keys were used, so that repeated publishes can be
     /// deduplicated.
     Deduplication,
-    /// Grants name OIDC users and groups, and allow `monitor`.
+    /// Grants can name OIDC users and user groups, and can give the `monitor` permission.
     ExtendedGrants,
     /// Coordinators store how long each group has been idle. A coordinator of an older release
     /// would not reset that time when the group is used.
@@ -39,7 +39,8 @@ pub enum Feature {
     GrownTopics,
     /// Jobs can be listed and retried, and a queue can be paused, limited and given a backoff.
     JobControl,
-    /// Coordinators understand and store everything in [`crate::group::kafka`].
+    /// Group coordinators support the requests and the stored state of Kafka group members, which
+    /// are defined in [`crate::group::kafka`].
     KafkaGroups,
     /// The newest record of a key can be looked up.
     KeyLookup,
@@ -61,7 +62,7 @@ pub enum Feature {
     TopicExtras,
     /// Kafka producers can use transactions.
     Transactions,
-    /// A broker understands [`crate::peer::notice`].
+    /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
 }
 

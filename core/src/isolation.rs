@@ -38,9 +38,11 @@ pub struct Aborted {
 }
 
 impl Aborted {
-    /// Lists the aborted transactions among the batches of one response, in order. Each transaction
-    /// is listed only once. librdkafka consumes one entry for each abort marker, so it would apply
-    /// a duplicate entry to the producer's next transaction.
+    /// Lists the aborted transactions among the batches of one response, in order.
+    ///
+    /// Each transaction is listed only once, even if it has several batches. The Kafka client
+    /// library librdkafka removes one entry from the list at each abort marker. A duplicate entry
+    /// would remain, and would make the client treat the producer's next transaction as aborted.
     pub fn among(batches: &[Batch], is_aborted: impl Fn(&Batch) -> bool) -> Vec<Self> {
         let mut listed = BTreeSet::new();
         let mut all = Vec::new();

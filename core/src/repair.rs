@@ -59,8 +59,8 @@ pub struct CoverageRequest {
     pub cluster: ClusterId,
 }
 
-/// A broker's response to a broker whose volume is corrupt. The response lists the partitions on
-/// the corrupt volume of which the responding broker also holds a replica.
+/// A broker's response to a broker whose volume is corrupt. For each partition on the corrupt
+/// volume, the response states whether the responding broker holds an intact in-sync replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Coverage {
     /// The committed image that the other fields are based on.
@@ -76,8 +76,9 @@ pub struct Coverage {
 
 impl Coverage {
     /// Determines which partitions of broker `corrupt` also have an intact, in-sync replica on
-    /// broker `me`. Returns `None` until the controller has fenced broker `corrupt`, because until
-    /// then that broker could still become a partition's only in-sync replica.
+    /// broker `me`. Returns `None` until the controller has fenced broker `corrupt`, which means
+    /// marking it as unavailable. Before that, broker `corrupt` could still become a partition's
+    /// only in-sync replica.
     pub fn of(
         image: &Image,
         me: BrokerId,
@@ -172,7 +173,9 @@ mod tests {
     use super::*;
     use crate::ids::TopicId;
 
-    /// Returns a coverage of partitions 0 and 1 in a cluster with three voters.
+    /// Returns a broker's `Coverage` response in a cluster with three voters. The corrupt volume
+    /// has partitions 0 and 1, and the responding broker has intact replicas of the partitions in
+    /// `held`.
     fn coverage(version: u64, is_voter: bool, held: &[u32]) -> Coverage {
         let all = [0, 1].map(|partition| TopicPartition {
             topic: TopicId(uuid::Uuid::nil()),

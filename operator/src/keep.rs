@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Returns the annotations for Helm, Argo CD and Flux. The chart's template `pubsub.keep` defines
-/// the same annotations.
+/// Returns the annotations that stop Helm, Argo CD and Flux from deleting an object. The chart's
+/// template `pubsub.keep` defines the same annotations.
 pub(crate) fn annotations() -> BTreeMap<String, String> {
     let all = [
         ("helm.sh/resource-policy", "keep"),

@@ -21,10 +21,12 @@ use std::ops::Range;
 pub struct KafkaForm {
     /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// Whether a JSON string value represents raw text, without quotes and escapes.
+    /// Whether the Kafka record's value is raw text that the conversion turned into a JSON string.
+    /// Converting the record back then removes the quotes and escapes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
-    /// Whether `null` represents the JSON text `null` rather than a missing value.
+    /// Whether the Kafka record's value is the four bytes `null`, rather than a null (missing)
+    /// value. Both become JSON `null` when the record is converted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub json_null: bool,
     /// The header names in order, including repetitions. Headers that are not listed here come
@@ -69,8 +71,8 @@ impl Batch {
         Ok(forms)
     }
 
-    /// Converts a plain batch to a Kafka batch with the same producer. `forms` holds the Kafka form
-    /// of each record.
+    /// Converts a batch in Pubsub's own format to a Kafka batch with the same producer. `forms`
+    /// holds the `KafkaForm` of each record.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the result is too large, [`BatchError::Frame`] if a form is

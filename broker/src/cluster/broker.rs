@@ -84,15 +84,16 @@ pub(crate) struct Inner {
     pub(crate) ends: Ends,
     /// The most recently computed lags.
     pub(crate) lags: Mutex<Vec<Lag>>,
-    /// The number of delayed records that are pending on this broker.
+    /// Tracks the delayed publishes that are pending in the partitions of the internal delay topic
+    /// that this broker leads.
     pub(crate) delayed: Delayed,
     pub(crate) store: Store,
     pub(crate) events: EventLog,
     pub(crate) endpoints: Endpoints,
     /// Links for forwarding appends to the leaders of other partitions.
     pub(crate) links: Links,
-    /// Links to other replicas for consumers' reads. They are separate so that small requests do
-    /// not wait behind records.
+    /// Links to other replicas for consumers' reads. They are separate from the other links, so
+    /// that small requests do not wait behind large responses with records.
     pub(crate) reads: Links,
     /// Links to all brokers, for requests other than forwarded appends and consumers' reads.
     pub(crate) questions: Links,
@@ -129,8 +130,8 @@ impl Broker {
         self.image().or_else(|| self.inner.found.image.clone())
     }
 
-    /// Returns the log end of this broker's replica of a partition, even if the broker may not
-    /// serve it.
+    /// Returns the log end of this broker's replica of a partition, even if the replica is offline.
+    /// If the replica is not loaded, returns the log end that was found on the volume at startup.
     pub(crate) fn last_end(&self, partition: TopicPartition) -> Option<Offset> {
         let held = self.view(partition).map(|view| view.borrow().log_end);
         held.or_else(|| self.inner.found.ends.get(&partition).copied())
@@ -387,7 +388,7 @@ impl Broker {
         &self.inner.ends
     }
 
-    /// Counts records read for consumers.
+    /// Adds `records` to the metric of records that consumers have read.
     pub(crate) fn count_read(&self, records: u64) {
         self.inner.metrics.records_read.inc_by(records);
     }

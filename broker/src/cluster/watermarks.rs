@@ -6,8 +6,8 @@
 //! then waits until the local replica has caught up. This is the ReadIndex technique of Raft,
 //! except that the leader does not confirm that it is still the leader.
 //!
-//! A broker that has been cut off from the cluster for a few seconds reports no watermarks for
-//! partitions that may have received records since.
+//! A broker that has been cut off from the cluster for a few seconds may have missed new records.
+//! It reports no watermarks for the partitions where that is possible.
 
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
@@ -41,7 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// does not lead it.
 type Said = BTreeMap<TopicPartition, Watermarks>;
 
-/// A replica's watermarks.
+/// The offsets that describe a replica's log, such as its start, high watermark, last stable offset
+/// and end.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
     #[serde(flatten)]
@@ -75,7 +76,8 @@ impl Watermarks {
         }
     }
 
-    /// See [`ReplicaView::last_stable`].
+    /// Returns the last stable offset, below which every transaction is committed or aborted. See
+    /// [`ReplicaView::last_stable`].
     pub(crate) fn last_stable(&self) -> Offset {
         self.last_stable
     }
@@ -86,8 +88,9 @@ impl Watermarks {
         self.visible_end == self.ends.log_start && self.last_stable == self.log_end
     }
 
-    /// Returns the partition's start and end offsets, with the high watermark replaced by
-    /// [`ReplicaView::visible_end`].
+    /// Returns the partition's start and end offsets as readers of committed records see them. The
+    /// high watermark is replaced by [`ReplicaView::visible_end`], the offset after the last record
+    /// that those readers can see.
     fn visible(self) -> PartitionEnds {
         PartitionEnds {
             high_watermark: self.visible_end,
@@ -145,13 +148,15 @@ impl Ends {
         }
     }
 
-    /// Returns whether this broker is cut off, and from which brokers. Only the contact task
-    /// updates this state.
+    /// Returns the watch channel that holds whether this broker is cut off, and from which brokers.
+    /// Only the contact task, which monitors this broker's contact with the cluster, updates the
+    /// channel.
     pub(crate) fn detached(&self) -> &watch::Sender<Option<Detached>> {
         &self.detached
     }
 
-    /// See [`Detached::is_stale`].
+    /// Returns whether this broker is cut off in such a way that the partition may have records or
+    /// a leader that this broker does not know of. See [`Detached::is_stale`].
     pub(crate) fn is_stale(&self, partition: TopicPartition) -> bool {
         self.detached.borrow().as_ref().is_some_and(|detached| {
             let image = self.images.borrow();

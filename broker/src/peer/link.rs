@@ -53,14 +53,16 @@ pub(crate) enum LinkError {
 
 /// The protocol name in the HTTP upgrade to a link.
 pub(crate) const PROTOCOL: &str = "pubsub-link";
-/// The header of the upgrade response that carries the challenge for the link's signatures.
+/// The name of a header in the response that upgrades a connection to a link. The header carries
+/// the receiver's challenge, a value from which the key that signs the link's requests is derived.
 pub(crate) const CHALLENGE_HEADER: &str = "pubsub-challenge";
 
 /// The header of the upgrade response that carries the newest request kind that the peer supports.
 pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
 
-/// The header of the upgrade response with which the receiver indicates that, on a TLS connection,
-/// the sender needs to sign only its first group of requests.
+/// The name of a header in the response that upgrades a connection to a link. On a link, requests
+/// are sent in signed groups. With this header, the receiver indicates that on a TLS connection
+/// only the first group needs a signature.
 pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 
 /// A plain or encrypted connection, as the HTTP client creates it.
@@ -274,7 +276,7 @@ pub(crate) async fn write(
     writer.write_buf(out).await.map(|_| true)
 }
 
-/// The outstanding requests, by number.
+/// The requests on one connection that are waiting for a response, by request number.
 struct Owed {
     newest_kind: u8,
     replies: HashMap<u32, oneshot::Sender<Result<Bytes, LinkError>>>,
@@ -319,8 +321,8 @@ impl Owed {
         self.next
     }
 
-    /// Delivers the complete responses at the start of `input`. Returns `None` if the connection is
-    /// no longer usable.
+    /// Passes each complete response at the start of `input` to the caller that waits for it.
+    /// Returns `None` if the connection is no longer usable.
     fn answer(&mut self, input: &mut BytesMut) -> Option<()> {
         while let Some(Frame { number, body, .. }) = take(input).ok()? {
             if let Some(reply) = self.replies.remove(&number) {

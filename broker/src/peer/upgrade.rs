@@ -21,7 +21,8 @@ use std::time::Duration;
 /// brokers. Each of these two steps can delay startup by this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a broker knows about its cluster before it has opened its volume.
+/// The inputs of the check for brokers that run an outdated release. They are limited to what this
+/// broker knows about its cluster before it opens its volume.
 pub(crate) struct UpgradeCheck<'a> {
     pub(crate) me: BrokerId,
     pub(crate) peers: &'a PeerClient,
@@ -33,7 +34,8 @@ pub(crate) struct UpgradeCheck<'a> {
 }
 
 impl UpgradeCheck<'_> {
-    /// Asks every known broker which requests it supports.
+    /// Checks that no known broker runs an outdated release, by querying which kinds of request
+    /// each broker supports.
     ///
     /// # Errors
     /// Fails if a broker runs an outdated release. The error message explains how to upgrade.

@@ -45,7 +45,8 @@ impl Context {
         topic: Option<&str>,
         group: Option<&str>,
     ) -> ServiceResult<()> {
-        // If the request names no topic, the operation itself rejects it.
+        // If the request names no topic, require only a valid token here. The operation itself then
+        // rejects the request.
         let on_topic = |may: fn(&Self, &str) -> ServiceResult<()>| {
             topic.map_or_else(|| self.is_authenticated(), |topic| may(self, topic))
         };
@@ -122,7 +123,8 @@ impl Context {
             .and_then(|()| self.may_publish(topic))
     }
 
-    /// Requires the permissions to import, and to commit offsets in the topic.
+    /// Requires the permissions to import consumers' progress into a topic: `manage` and `publish`
+    /// as for any import, and `read` as for committing offsets.
     pub(super) fn may_import_progress(&self, topic: &str) -> ServiceResult<()> {
         self.may_import(topic)
             .and_then(|()| self.may_consume(topic, None))

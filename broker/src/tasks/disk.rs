@@ -1,5 +1,5 @@
-//! Volume maintenance: free space, the storage keys in use, and topic names for people who inspect
-//! the files.
+//! Background tasks for the volume. They monitor its free space, report which encryption keys are
+//! in use, and store the topic names for people who inspect the files.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::ToControl;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Stores the topic names in the records file, for people who inspect it.
+/// Stores the topic names in `pubsub.sqlite`, for people who inspect that file.
 ///
 /// # Errors
 /// Fails if the store has stopped.
@@ -45,8 +45,9 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
 /// information from the stored batches.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
-/// Saves the replicas' rows, and reports which storage keys are in use and whether quarantined
-/// files exist, until cancelled.
+/// Runs periodic storage tasks until cancelled. It updates the replicas' rows in the table `part`.
+/// It also updates the metrics of the encryption keys in use, and of the quarantined files of
+/// corrupt volumes.
 ///
 /// # Errors
 /// Never.

@@ -42,7 +42,8 @@ struct Cluster {
     sequence: u64,
     replies: BTreeMap<Ticket, Result<Outcome, Refusal>>,
     faults: Option<Faults>,
-    /// Hash of the committed image of every version (M1).
+    /// The hash of the committed image of each version. It is used to check that committed images
+    /// form a single chain (M1).
     chain: BTreeMap<u64, ImageHash>,
     /// For each controller epoch, the broker that proposed images in it. There must be only one
     /// such broker (E1).
@@ -51,11 +52,12 @@ struct Cluster {
     /// The brokers that have ever accepted each image.
     holders: BTreeMap<(ImageHash, At), BTreeSet<BrokerId>>,
     rules: Rules,
-    /// The oldest and newest supported feature level for any broker that the test starts from now
-    /// on.
+    /// The oldest and newest feature level that a broker supports. The values apply to the brokers
+    /// that the test starts from now on.
     versions: (u16, u16),
-    /// The partitions that simulate a publish that stays in flight forever, so that pausing them
-    /// never completes.
+    /// The partitions in which the test simulates a publish that stays in flight forever. A planned
+    /// leader change first pauses a partition until its publishes have finished, and for these
+    /// partitions that never happens.
     busy: BTreeSet<TopicPartition>,
 }
 
@@ -200,8 +202,9 @@ impl Cluster {
         }
     }
 
-    /// Records that a broker has accepted an image. The image counts as committed once a majority
-    /// of its voters have accepted it at some point, even if no broker knows that yet.
+    /// Records that a broker has accepted an image. The test treats the image as committed as soon
+    /// as a majority of the image's voters have accepted it. The voters need not hold the image at
+    /// the same time, and no broker needs to know about the majority.
     fn check_accepted(&mut self, id: BrokerId, accepted: Option<Arc<Image>>) {
         let Some(image) = accepted else { return };
         let holders = self.holders.entry((image.hash, image.at)).or_default();
@@ -313,7 +316,8 @@ impl Cluster {
         }
     }
 
-    /// Runs until `done`, and returns how long that took.
+    /// Runs the cluster until `done` returns true, and returns how long that took in virtual
+    /// milliseconds. Panics if it takes longer than `most`.
     fn until(&mut self, most: Mono, done: impl Fn(&Self) -> bool) -> Mono {
         let begun = self.now;
         while !done(self) {

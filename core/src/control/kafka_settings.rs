@@ -52,13 +52,13 @@ type Values = BTreeMap<String, String>;
 /// A change of one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
-    /// Replaces its value.
+    /// Sets the setting to this value.
     Set(String),
-    /// Restores its default.
+    /// Restores the setting's default.
     Delete,
-    /// Adds items to a list.
+    /// Adds items to a setting whose value is a list.
     Append(String),
-    /// Removes items from a list.
+    /// Removes items from a setting whose value is a list.
     Subtract(String),
 }
 
@@ -268,8 +268,8 @@ fn check_supported(values: &Values) -> Result<(), String> {
 pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
     let found = of_fields(edited);
     let wanted = of_fields(asked);
-    // A `min.insync.replicas` above the replication factor is capped in the `min_isr` field, so
-    // that difference is not a contradiction.
+    // `min.insync.replicas` may exceed the replication factor, but the field `min_isr` is capped at
+    // that factor. The two values then differ, which does not count as a contradiction.
     let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
     VIEWS
         .into_iter()
@@ -332,7 +332,8 @@ pub fn allowed_timestamps(
     )
 }
 
-/// Returns when records and tombstones may be removed by compaction.
+/// Returns the topic's time limits for compaction: how long tombstones are kept, and the minimum
+/// and maximum compaction lag.
 pub fn compaction_timing(config: &TopicConfig) -> Timing {
     let get = |name| number(&config.kafka_settings, name);
     let default = Timing::default();

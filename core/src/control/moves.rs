@@ -36,9 +36,11 @@ pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Ve
     target(&cancelled(config, entry))
 }
 
-/// Returns a copy of the partition entry that moves the partition to the `wanted` replicas. Any
-/// move in progress is abandoned. A replica that was being added by the abandoned move, is not
-/// wanted and is not in sync yet is dropped immediately, because nothing depends on it.
+/// Returns a copy of the partition entry that moves the partition to the `wanted` replicas.
+///
+/// Any move in progress is abandoned. That move may have been adding a replica that is not in
+/// `wanted`. If such a replica is not in sync yet, it is dropped immediately, because nothing
+/// depends on it.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
     let held = |id: &BrokerId| entry.replicas.contains(id) && !entry.adding.contains(id);
     let adding: Vec<_> = wanted
@@ -128,8 +130,10 @@ fn finished(
             })?;
         lead(&mut next, Some(successor));
     } else if image.balancing.is_used() && !entry.removing.is_empty() && entry.leader.is_some() {
-        // Start a new leader epoch even though the leader is not being removed. The removed
-        // replicas delete their records only after the leader epoch has advanced.
+        // Start a new leader epoch even though the leader is not being removed, because the removed
+        // replicas delete their records only after the leader epoch has advanced. If the partition
+        // was not placed manually, also elect its first available in-sync replica, which is
+        // normally the preferred one.
         let first = candidate(image, &next, avoid, rules).filter(|_| !entry.placement.is_pinned());
         lead(&mut next, first.or(entry.leader));
     }
@@ -322,8 +326,9 @@ pub(super) fn resize(
     Ok(ops)
 }
 
-/// Returns the best follower in `replicas` to remove: a dead one, or else one outside the ISR, or
-/// else one that shares its zone with others, or else the last one.
+/// Chooses the follower in `replicas` that is best to remove. In order of preference, that is a
+/// dead follower, a follower outside the ISR, a follower in the same zone as another replica, or
+/// the last follower in the list.
 fn spare_replica(
     image: &Image,
     load: &Load,
@@ -343,7 +348,7 @@ fn spare_replica(
     })
 }
 
-/// Returns the operations that add a replica to every partition of a topic.
+/// Returns the operations that add a replica on `broker` to every partition of a topic.
 pub(super) fn add_replica(
     image: &Image,
     name: &TopicName,
@@ -376,7 +381,8 @@ pub(super) fn add_replica(
     })
 }
 
-/// Returns the operations that drop a replica from every partition of a topic at once.
+/// Returns the operations that immediately remove the replica on `broker` from every partition of a
+/// topic.
 pub(super) fn remove_replica(
     image: &Image,
     name: &TopicName,

@@ -1,10 +1,11 @@
 //! The controller's decisions, as pure functions over the image: placement, leaders, in-sync
-//! replicas and registrations.
+//! replicas and registrations. Every function returns operations and changes nothing itself.
 //!
-//! Every function returns operations and changes nothing itself. Registration follows KIP-903: a
-//! broker that registers without its data is removed from all ISRs. The ISR floor (the minimum ISR
-//! size) is a simplified form of KIP-966. If removing a dead member would shrink the ISR below
-//! `min_isr`, the member stays in the ISR and blocks commits.
+//! Registration follows KIP-903: a broker that registers without its data is removed from all ISRs.
+//!
+//! An ISR has a minimum size, called its floor, which is a simplified form of KIP-966. If removing
+//! a dead member would shrink the ISR below `min_isr`, the member stays in the ISR. No records can
+//! be committed while it stays there, because it does not acknowledge them.
 
 use super::change::{Change, candidate, changed, lead, size};
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
@@ -195,14 +196,14 @@ pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -
     .collect()
 }
 
-/// Returns whether a process runs on the volume that its id was registered with, and that volume
-/// was not rolled back.
+/// Returns whether a registering broker still has its data. That is the case if it runs on the same
+/// volume as at its previous registration, and that volume was not restored from an older copy.
 pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -> bool {
     known.storage_id == registration.storage_id && registration.start().follows(known.start())
 }
 
-/// Returns the operations that register a broker process. The broker is fenced until it has applied
-/// the image that registers it.
+/// Returns the operations that register a broker process. The broker is fenced (it leads no
+/// partition and joins no ISR) until it has applied the image that registers it.
 ///
 /// If the broker runs on the same volume as before, it stays in its ISRs. However, it never
 /// continues to lead in a leader epoch from before the restart (R4).
@@ -271,7 +272,8 @@ pub(crate) fn register(
     ops
 }
 
-/// Returns the operation that unfences a broker.
+/// Returns the operation that unfences a broker, so that it may lead partitions and join ISRs
+/// again. Returns `None` if the broker is not fenced.
 pub(crate) fn unfence(image: &Image, id: BrokerId) -> Option<Op> {
     let entry = image
         .brokers
@@ -353,8 +355,8 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .former_min_isr
         .filter(|_| isr.len() < size(config.min_isr));
 
-    // Increment `part_epoch` even if the ISR is unchanged, so that the leader's earlier requests
-    // become invalid.
+    // Increment `part_epoch`, the version of the partition's entry, even if the ISR is unchanged.
+    // That makes the leader's earlier requests invalid.
     //
     // A leader relies on this to withdraw its request to add a replica that has stopped responding.
     // Otherwise a delayed copy of the withdrawn request could add the replica to the ISR when the
@@ -397,8 +399,10 @@ pub(crate) fn reconcile(
             continue;
         }
 
-        // If no other in-sync replica is available, elect a broker from `avoid`, and as a last
-        // resort a draining broker. Either is better than leaving the partition without a leader.
+        // Prefer an in-sync replica that is neither draining nor in `avoid` (the brokers that are
+        // stopping or have failed storage). If there is none, elect a broker from `avoid`, and as a
+        // last resort a draining broker. Either is better than leaving the partition without a
+        // leader.
         let draining = || {
             let mut replicas = entry.replicas.iter().copied();
             replicas.find(|id| image.is_alive(*id) && entry.isr.contains(id))

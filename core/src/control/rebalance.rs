@@ -1,12 +1,17 @@
-//! Starts and ends rebalances, adopts plans, and starts a plan's moves a few at a time.
+//! Starts and ends rebalances, adopts plans, and starts a plan's moves a few at a time. A plan
+//! lists the partition moves that would balance the cluster.
 //!
-//! Planning is expensive, because it visits every partition many times. Whenever [`wants_plan`]
-//! returns true, the controller's shell therefore computes a plan on another thread and proposes
-//! it. All other rebalancing state is derived from the image.
+//! Planning is expensive, because it visits every partition many times. It therefore runs outside
+//! the state machine. Whenever [`wants_plan`] returns true, the task that runs the controller (its
+//! shell) computes a plan on another thread and proposes it. All other rebalancing state is derived
+//! from the image.
 //!
-//! A rebalance always ends, for three reasons. A plan moves each partition at most once. Only the
-//! first plan considers partition sizes. A rebalance has at most `ROUNDS_MAX` plans. A new
-//! rebalance starts only on request, or when the set of brokers changes.
+//! A rebalance always ends, for three reasons:
+//! - A plan moves each partition at most once.
+//! - Only the first plan considers partition sizes.
+//! - A rebalance has at most `ROUNDS_MAX` plans.
+//!
+//! A new rebalance starts only on request, or when the set of brokers changes.
 
 mod even;
 mod layout;
@@ -77,7 +82,8 @@ pub enum Rebalance {
     Start,
     /// Cancels the running rebalance, and discards its moves that have not started.
     Cancel,
-    /// Adopts a plan, unless it is outdated.
+    /// Adopts a computed plan of partition moves for the running rebalance, unless the plan is
+    /// outdated.
     Adopt(Plan),
 }
 
@@ -222,8 +228,8 @@ pub fn wants_plan(image: &Image) -> bool {
         && obstacle(image).is_none()
 }
 
-/// Counts the partitions that a rebalance may move, and whose leadership has yet to return to the
-/// preferred replica.
+/// Counts the partitions that are not led by their preferred replica. Partitions that were placed
+/// manually are not counted, because a rebalance does not move them.
 fn leaders_away(image: &Image) -> usize {
     let is_away =
         |entry: &PartitionEntry| !entry.placement.is_pinned() && entry.leader != entry.preferred();
@@ -266,7 +272,8 @@ fn adopt(image: &Image, plan: &Plan) -> Vec<Op> {
     planned.chain([Op::SetBalancing { balancing }]).collect()
 }
 
-/// Returns the operations that start the next planned moves (B1).
+/// Returns the operations that start the next moves of the rebalance's plan. Moves start only while
+/// all brokers are alive and all replicas are in sync (B1).
 pub(super) fn step(image: &Image, rules: Rules) -> Vec<Op> {
     if obstacle(image).is_some() && !rules.without(Weakening::RebalanceWhileUnhealthy) {
         return Vec::new();
@@ -278,7 +285,8 @@ pub(super) fn step(image: &Image, rules: Rules) -> Vec<Op> {
     let ops = image.partitions().filter_map(|(partition, _, entry)| {
         let wanted = entry.placement.planned().filter(|_| !entry.is_moving())?;
         if wanted.len() != entry.replicas.len() {
-            // The replication factor has changed since the plan was made.
+            // The plan has the wrong number of replicas, so the replication factor has changed
+            // since the plan was made. Drop the planned move.
             return placed(partition, entry, Placement::Free);
         }
         if wanted.iter().any(|id| !entry.replicas.contains(id)) {

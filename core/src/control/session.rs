@@ -17,7 +17,9 @@ use crate::peer::messages::{AlterIsr, Message, Registration};
 use crate::rules::Weakening;
 
 impl Leading {
-    /// Extends all sessions after this process was paused, so that brokers have time to respond.
+    /// Extends the sessions of all brokers after the controller's process was paused. The
+    /// controller could not receive acknowledgments during the pause, so the brokers get time to
+    /// respond before they count as timed out.
     pub(super) fn bear_with_all(&mut self, now: Mono, timing: &Timing) {
         let earliest = (now + timing.grace).saturating_sub(timing.lease);
         for session in self.sessions.values_mut() {
@@ -156,7 +158,8 @@ impl Control {
         }
     }
 
-    /// Acknowledges the controller's last HEARTBEAT, possibly for a second time.
+    /// Acknowledges the last HEARTBEAT message from the controller. The same heartbeat may be
+    /// acknowledged more than once.
     pub(super) fn acknowledge(&mut self, now: Mono) {
         let Some(to) = self.election.controller.filter(|id| *id != self.me) else {
             return;
@@ -252,7 +255,8 @@ impl Control {
         if leading.current.registered(from, *run_id).is_some() {
             if asked >= session.last_ack {
                 session.last_ack = asked;
-                // Clear a recorded connection refusal only if the acknowledged heartbeat was sent
+                // The controller records when the broker refuses a connection, as a sign that its
+                // process has exited. Clear that record only if the acknowledged heartbeat was sent
                 // after the refusal. A response to an earlier heartbeat does not prove that the
                 // process is still running.
                 if session.first_refusal.is_none_or(|at| asked >= at) {
@@ -393,7 +397,9 @@ impl Control {
         }
     }
 
-    /// Emits `Action::Stopped` once nothing prevents this process from stopping.
+    /// Advances a requested shutdown. Emits `Action::Stopped` once this broker is fenced and no
+    /// longer needed as the controller, or once the deadline for the shutdown has passed. A fenced
+    /// broker leads no partition.
     pub(super) fn progress_stop(&mut self, now: Mono) {
         let Some(stop) = self.stop.as_ref().filter(|stop| !stop.done) else {
             return;

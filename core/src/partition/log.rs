@@ -17,7 +17,7 @@ pub(super) struct Log {
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) high_watermark: Offset,
-    /// The high watermark in the most recently issued write.
+    /// The high watermark that was included in the most recently issued disk write.
     pub(super) high_watermark_written: Offset,
     /// All records below this offset are synced to disk, and no pending write truncates them.
     pub(super) synced_end: Offset,
@@ -26,13 +26,15 @@ pub(super) struct Log {
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) verified: Verified,
-    /// The id of the write that stores `verified`, while that write is not synced yet.
+    /// The id of the disk write that stores `verified`, or `None` if no such write is waiting to be
+    /// synced. `verified` records which leader's log this log is known to match.
     pub(super) verifying: Option<WriteId>,
     /// The writes that change this log and are not synced yet, oldest first.
     unsynced: VecDeque<Unsynced>,
 }
 
-/// The bounds that a log has on disk once a write is synced.
+/// A disk write that is not synced yet, with the start and end offsets that the log will have on
+/// disk once it is synced.
 #[derive(Debug)]
 struct Unsynced {
     write: WriteId,
@@ -66,7 +68,8 @@ impl Log {
         log
     }
 
-    /// Updates the transaction state after the high watermark or the log start has changed.
+    /// Advances the last stable offset and the related transaction state. Call it after the high
+    /// watermark or the log start has changed.
     pub(super) fn advance_stable(&mut self) {
         let committed = self.start..self.readable_end();
         self.producers.transactions.advance(committed);
@@ -84,7 +87,8 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// Appends a batch as part of the write `id`. `write` is this log's part of that write.
+    /// Appends a batch as part of the disk write `id`. One disk write can change several logs.
+    /// `write` collects its changes to this log, and the batch is added there.
     pub(super) fn append(&mut self, id: WriteId, write: &mut ReplicaWrite, batch: &Batch) {
         debug_assert_eq!(batch.base_offset(), self.end, "batches are contiguous");
         self.end = batch.end_offset();
@@ -102,7 +106,7 @@ impl Log {
         write.batches.push(batch.clone());
     }
 
-    /// Truncates the log as part of the write `id`.
+    /// Removes the records at and above offset `to`, as part of the disk write `id`.
     pub(super) fn truncate(&mut self, id: WriteId, to: Offset) {
         self.forget_above(to);
         self.end = to;
@@ -124,8 +128,9 @@ impl Log {
         self.touch(id);
     }
 
-    /// Records that the log matches its leader's log below `end`. Returns the verification state
-    /// that the write `id` must store, if any.
+    /// Records that this log matches its leader's log below `end`. Returns the new value of
+    /// `verified`, which the disk write `id` must store. Returns `None` if nothing needs to be
+    /// stored.
     pub(super) fn verify(&mut self, id: WriteId, end: Offset) -> Option<Verified> {
         let epoch = self.leader_epoch;
         let is_known =

@@ -1,12 +1,13 @@
-//! The newest batches of a led partition, kept in memory so that followers that keep up never cause
-//! a disk read.
+//! The newest batches of a partition that this broker leads. They are kept in memory, so that
+//! followers that keep up never cause a disk read.
 
 use crate::ids::Offset;
 use crate::limits::TAIL_BYTES_MAX;
 use crate::record::Batch;
 use std::collections::VecDeque;
 
-/// Contiguous batches up to the log end. Empty when no follower needs them.
+/// The newest batches of a partition that this broker leads, kept in memory for replication. They
+/// are contiguous and end at the log end. The tail is empty when no follower needs them.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     batches: VecDeque<Batch>,

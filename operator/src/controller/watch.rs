@@ -49,7 +49,7 @@ pub(crate) enum Seen<K> {
         keys: BTreeSet<Key>,
         /// The listed namespace, or `None` for all.
         namespace: Option<String>,
-        /// Whether every watch has listed its objects once.
+        /// Whether the initial listing is complete in all namespaces that can be listed.
         complete: bool,
     },
     /// A namespace cannot be listed. The cached objects of that namespace are kept, and the other

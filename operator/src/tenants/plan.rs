@@ -42,12 +42,13 @@ pub(super) enum Verdict {
     },
     /// No broker responds.
     Unreachable,
-    /// The operator is being removed.
+    /// The operator is being removed, so the object will no longer be reconciled.
     Abandoned,
 }
 
-/// Decides what to do for a `Tenant` object. `found` is the tenant of the same name on the brokers,
-/// if it exists. `owners` has the stored owner of each topic.
+/// Decides what to do for a `Tenant` object. `home` is the brokers' namespace. `found` is the
+/// tenant of the same name on the brokers, if it exists. `owners` maps the name of each topic to
+/// its stored owner.
 pub(super) fn plan(
     object: &Tenant,
     home: &str,
@@ -276,8 +277,8 @@ fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
     }
 }
 
-/// Returns whether a status should be written now. If only the usage has changed, it is written at
-/// most once per `interval`.
+/// Returns whether the new status `now` should be written to replace the status `before`. If only
+/// the usage has changed, the status is written at most once per `interval`.
 pub(super) fn is_due(before: &TenantStatus, now: &TenantStatus, interval: Duration) -> bool {
     // Of the conditions, only a change to the first, `Ready`, causes an immediate write.
     // `QuotaReached` is written only periodically, like usage, because it may change constantly for

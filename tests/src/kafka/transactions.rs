@@ -1,5 +1,5 @@
-//! A transactional producer. It retries the same errors as a client library, and returns every
-//! other error code.
+//! A transactional Kafka producer for tests. It retries after the errors that a Kafka client
+//! library would retry, and returns every other error code to the test.
 
 use super::batch::{self, Producer, Record};
 use super::client::{Client, Target, first_partition, one_partition};

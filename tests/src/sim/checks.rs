@@ -10,7 +10,7 @@ pub mod transactions;
 
 use pubsub_core::invariants::Invariant;
 
-/// A broken invariant.
+/// A violated invariant, with a description of the violation.
 pub type Broken = (Invariant, String);
 
 /// The outcome of one check.

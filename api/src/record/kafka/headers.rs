@@ -118,7 +118,8 @@ fn put_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
     }
 }
 
-/// Reads the JSON headers of one batch's records.
+/// Converts the JSON headers of the records in one batch to Kafka headers. It limits how much the
+/// batch grows when JSON arrays are expanded into repeated headers.
 pub(in crate::record) struct Reader {
     repeated_bytes_left: usize,
 }

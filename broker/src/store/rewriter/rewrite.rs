@@ -1,5 +1,6 @@
 //! Rewrites, which are the only way to change batches in segments. A rewrite writes a new copy of a
-//! range of a log, and then replaces the range's extents in the catalog.
+//! range of a log, and then replaces the range's extents in the catalog. An extent is a range of
+//! consecutive batches of one replica in one segment.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -15,7 +16,8 @@ use std::collections::BTreeMap;
 pub(super) struct Rewrite {
     pub(super) partition: TopicPartition,
     pub(super) part: i64,
-    /// The consecutive extents to remove.
+    /// The extents to remove, which are consecutive in the log. An extent is a range of consecutive
+    /// batches in one segment.
     pub(super) old: Vec<Extent>,
     /// The extents that replace `old`. Initially these are the parts of `old` that are not
     /// rewritten. [`Rewriter::write`] adds the extents of the newly written batches.
@@ -89,7 +91,8 @@ impl Rewriter {
         Ok(appended.usage)
     }
 
-    /// Writes and installs rewrites that do not depend on each other.
+    /// Writes the new batches of `rewrites` to segments, and then replaces the old extents with the
+    /// new ones in the catalog. The rewrites must not depend on each other.
     pub(super) fn apply(&mut self, mut rewrites: Vec<Rewrite>) -> Result<(), StoreError> {
         let usage = self.write(&mut rewrites)?;
         self.turns.transact(|transaction| {

@@ -39,7 +39,8 @@ pub struct ListTransactions {
     producer_ids: BTreeSet<i64>,
     /// Selects transactions that have been open for longer than this many milliseconds.
     open_ms: Option<u64>,
-    /// A regular expression for transactional ids, which the caller applies.
+    /// A regular expression that transactional ids must match. This type does not apply the filter,
+    /// so the caller must do that.
     pub pattern: Option<String>,
 }
 

@@ -10,7 +10,8 @@ use pubsub_core::partition::{Input, Role};
 const PARTITIONS: u32 = 90;
 
 /// Retention deletes the old records of an idle partition. Then the partition's leader is cut off
-/// from the controller for a while, and can reach only the remaining one of the three brokers.
+/// from the controller for a while, but can still reach the third broker. The old leader must give
+/// up all its partitions, and must rejoin every ISR after the network heals.
 pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
     let topic = world.create_topic("idle", PARTITIONS, 3, 2)?;
     let cast = cast(world)?;

@@ -55,7 +55,8 @@ async fn leader(cluster: &Cluster, topic: &str, index: u32) -> Connection {
         .unwrap()
 }
 
-/// Returns the log start, and the records of a partition over Kafka and over HTTP.
+/// Returns a partition's log start, its records as read over Kafka, and its records as read over
+/// HTTP.
 async fn seen(cluster: &Cluster, topic: &str, index: u32) -> (i64, Vec<Fetched>, Vec<Value>) {
     let start = call(
         cluster,

@@ -25,7 +25,8 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
-    /// Returns the names of the group's topics that use `id.topic` as their dead-letter topic.
+    /// Returns the names of the topics whose dead letters the group `id.group` sends to the topic
+    /// `id.topic`.
     pub(super) fn dead_letters_of(&self, id: &QueueId) -> Vec<TopicName> {
         let Some(entry) = self.entry(id.topic) else {
             return vec![];
@@ -82,9 +83,9 @@ impl Work {
                     self.add_queues(&id, 0, positions);
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
-                // The topic is not in the image, so it is either deleted or too new for this
-                // broker's image. It must be deleted, because the topic name in its settings was
-                // copied from an earlier image.
+                // The topic is not in the image, so it has either been deleted or is too new for
+                // this broker's image. It cannot be too new, because the topic name in its settings
+                // was copied from an earlier image. The topic has therefore been deleted.
                 let Some((recreated, _)) = settings
                     .topic_name
                     .as_ref()
