@@ -48,10 +48,10 @@ pub enum Rule {
     /// Every record up to a group's committed offset was delivered to one of its members (G2).
     GroupSkipsNothing,
     /// A record of a work queue counts as finished only if a worker finished it or it was
-    /// dead-lettered (W1).
+    /// dead-lettered.
     WorkEnds,
     /// A record is not delivered again after the broker has confirmed that a worker finished it
-    /// (W2).
+    /// (W1).
     FinishedStaysFinished,
     /// An acknowledged change of a topic persists until it is undone. A rejected change has no
     /// effect (M2).
