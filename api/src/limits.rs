@@ -13,9 +13,8 @@ pub const INSTANCE_BYTES_MAX: usize = 64;
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The highest value that a topic's `max_record_bytes` setting can have.
 pub const LARGE_RECORD_BYTES_MAX: usize = 10 << 20;
-/// Maximum combined size of a record's key and headers, in bytes. This limit is separate from the
-/// limit on the whole record for two reasons: readers parse the key and headers, and JSON escaping
-/// can make a key six times as long.
+/// Maximum combined size of a record's key and headers, in bytes. They have their own limit because
+/// readers must parse them, and because JSON escaping can make a key six times as long.
 pub const KEY_AND_HEADERS_BYTES_MAX: usize = RECORD_BYTES_MAX;
 /// Maximum value of `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's
 /// offset and length.
@@ -78,9 +77,9 @@ pub const POLL_BYTES_MAX: usize = 4 << 20;
 /// Maximum total size of the large request bodies that one broker holds at a time, in bytes. Above
 /// it, clients wait or get 503. Parsing needs several times as much memory.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of a request body that counts as small, in bytes. A part of the memory budget is
-/// reserved for small requests. Consumers can therefore still commit offsets when the rest of the
-/// budget is used up by uploads or by publishes that are waiting for a leader.
+/// Maximum size of a request body that counts as small, in bytes. Part of the memory budget is
+/// reserved for small requests. Consumers can therefore commit offsets even when uploads, or
+/// publishes that wait for a leader, fill the rest of the budget.
 pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of records in one JSON document. The number is limited in addition to the
 /// document's size, because a parsed record takes more memory than its text.
@@ -124,13 +123,14 @@ pub const MESSAGES_BYTES_MAX: usize = 32 << 20;
 /// Size of each piece when a large control message between brokers is split, in bytes. A piece is
 /// small enough to be transferred well within the request timeout.
 pub const PIECE_BYTES: usize = 4 << 20;
-/// Maximum number of pieces into which a control message between brokers can be split. The total is
-/// larger than [`METADATA_BYTES_MAX`], because a cluster that was created before that limit existed
+/// Maximum number of pieces into which a control message between brokers can be split. Together,
+/// the pieces can hold more than [`METADATA_BYTES_MAX`], because a cluster that predates that limit
 /// may have more metadata.
 pub const PIECES_MAX: usize = 64;
 /// Maximum number of requests that wait in a task's inbox.
 pub const INBOX_MAX: usize = 4_096;
-/// Size limit of one replication request between two brokers, in bytes.
+/// Maximum size of one replication request between two brokers, in bytes. A batch that exceeds this
+/// limit by itself is still sent.
 pub const REPLICATE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of the recent batches that each partition keeps in memory, in bytes. These batches
 /// serve followers and consumers that read near the end of the log.
@@ -150,9 +150,9 @@ pub const STORE_READERS: usize = 3;
 /// Maximum number of keys that one round of compaction tracks. That many keys use about 50 MiB of
 /// memory. A log with more keys needs several rounds.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
-/// Maximum number of key index entries that a broker collects in memory before it saves them to
-/// disk. That many entries use about 15 MiB. While a save is in progress, key lookups may add new
-/// entries to the index. These are held in memory too, up to the same limit.
+/// Number of unsaved key index entries at which a broker saves them to disk. That many entries use
+/// about 15 MiB of memory. Until they are saved, an index that has nearly caught up with its log
+/// may keep adding entries, up to twice this number in total.
 pub const KEY_INDEX_UNSAVED_MAX: usize = 1 << 18;
 /// Maximum length of a key that can be looked up, in bytes. In base64, such a key fits in the
 /// headers of an HTTP/2 request.
@@ -221,14 +221,15 @@ pub const DELAY_LOG_SPARE_BYTES: u64 = 4 << 20;
 /// The log of delayed records is trimmed once it starts with this many bytes of records that are no
 /// longer pending.
 pub const DELAY_CUT_BYTES: u64 = 256 << 10;
-/// Maximum number of batches of delayed records that are processed in one step. A step either
-/// delivers the batches to their destination, or moves them to the end of the internal log.
+/// Maximum number of batches of delayed records that the scheduler handles at once. It either
+/// delivers them to their destination, or moves them to the end of their `__later` partition.
 pub const DELAY_DELIVERY_REQUESTS_MAX: usize = 1_000;
-/// Maximum number of bytes of delayed records that one step delivers to their destination or moves
-/// to the end of the internal log. A step can always process one batch, whatever its size.
+/// Maximum number of bytes of delayed records that the scheduler handles at once. It either
+/// delivers them, or moves them to the end of their `__later` partition. One batch is always
+/// allowed, whatever its size.
 pub const DELAY_DELIVERY_BYTES_MAX: u64 = 1 << 20;
-/// Maximum number of destination partitions to which the leader of an internal partition of delayed
-/// records delivers at the same time. Any further destination partitions wait for their turn.
+/// Maximum number of destination partitions that one partition of `__later` delivers to
+/// concurrently. Deliveries to further destinations wait.
 pub const DELAY_DELIVERIES_MAX: usize = 32;
 /// Maximum number of batches of delayed records that are cancelled in one commit. A large
 /// cancellation is split into several commits, so that it does not block deliveries.
@@ -277,9 +278,9 @@ pub const BODY_DISCARDED_MAX: usize = 64 << 20;
 /// Maximum size of the response to a request that one broker sends to another, such as a fetch, in
 /// bytes. It is large enough for a full poll response plus one batch of the largest size.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
-/// Maximum size of the body of a frame on a link between brokers, in bytes. Older brokers have a
-/// lower limit, which is the size of the largest client request including its header. Only frames
-/// that carry large batches exceed that lower limit.
+/// Maximum size of the body of a frame on a link between brokers, in bytes. Brokers of older
+/// releases accept only the size of the largest client request plus a header. Only frames that
+/// carry large batches exceed that older limit.
 pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
 /// Maximum number of open jobs of one group in one partition, whether in flight or waiting for
 /// redelivery.
@@ -288,8 +289,8 @@ pub const WORK_OPEN_MAX: usize = 10_000;
 /// record with the same key is unfinished. Above this limit, all later records of the partition
 /// wait too, whatever their key.
 pub const WORK_HELD_MAX: usize = 100_000;
-/// The coordinator of a work queue scans the partition for more records when it knows of fewer than
-/// this many records that are available for delivery.
+/// A work queue's coordinator scans a partition for more jobs when fewer than this many known jobs
+/// are ready for delivery.
 pub const WORK_AHEAD_MIN: usize = 1_000;
 /// Maximum number of records that one peek returns. A peek is the request with which a work queue's
 /// coordinator scans a partition for new jobs.
@@ -299,8 +300,7 @@ pub const WORK_PEEK_RECORDS: usize = 2_000;
 pub const WORK_PEEK_BYTES: usize = 1 << 20;
 /// Maximum number of entries that one coordinator keeps in memory for all its work queues. An entry
 /// is a record or a range of finished offsets. That many entries use about 16 MiB. Above this
-/// limit, the coordinator scans a partition for new jobs only if it knows of no undelivered records
-/// in that partition.
+/// limit, a partition is scanned for new jobs only after all of its known jobs have been delivered.
 pub const WORK_WEIGHT_MAX: usize = 400_000;
 /// Default number of failed attempts after which a job is dead-lettered.
 pub const WORK_ATTEMPTS_DEFAULT: u32 = 10;

@@ -319,8 +319,8 @@ impl Access {
                 .iter()
                 .map(|byte| format!("{byte:02x}"))
                 .collect();
-            // The credential itself never expires. The expiry time of a static token is stored in
-            // the grant that lists the token.
+            // This `Credential` has no expiry time. A static token expires through the grant that
+            // lists it.
             let found = Credential::lasting(Identity::Token(sha256));
             if !self.rights(&found.identity).is_known() {
                 return Ok(found);
@@ -350,10 +350,9 @@ impl Access {
             key,
             account,
         };
-        // A ticket is a token that a broker has issued. It can name the key that signed the
-        // caller's original token. The issuing broker may know that key although this broker has
-        // not learned it yet. If that is possible, return a retryable denial instead of a final
-        // one.
+        // A ticket can name the key that signed the caller's original token. The broker that issued
+        // the ticket knew that key, but this broker may not have received it yet. If the key may
+        // still arrive, return a denial that the client can retry.
         let is_ready = self.is_ready();
         if let (Some(key), Err(denied)) = (&found.key, self.check_origin(&found)) {
             let issuer = self.issuer_of(&found.identity);
@@ -388,7 +387,8 @@ impl Access {
         })
     }
 
-    /// Returns the service account data that the operator has supplied.
+    /// Returns the parsed keys for verifying service account tokens. The operator supplies them
+    /// through the cluster metadata.
     fn accounts(&self) -> Option<Arc<Accounts>> {
         let supplied = self.0.images.borrow().as_ref()?.account_keys.clone()?;
         if let Some(parsed) = self
@@ -413,8 +413,9 @@ impl Access {
         self.0.config.issuers.named(user.issuer())
     }
 
-    /// Returns the principal for `identity` without checking a token. Use this for an identity that
-    /// another broker has already authenticated, or that was stored as part of a setting.
+    /// Returns the principal for `identity` without checking a token. Use this only for an identity
+    /// that was already authenticated: one that another broker forwarded, or one that was stored
+    /// with a queue's dead-letter setting.
     pub(crate) fn on_behalf_of(&self, identity: Identity) -> Principal {
         self.principal(None, || Ok(Credential::lasting(identity)))
     }
@@ -465,8 +466,8 @@ impl Access {
         }
     }
 
-    /// Applies `decide` to a subject's rights. While this broker is starting, a denial becomes
-    /// [`Denied::Undecided`].
+    /// Applies `decide` to a subject's rights. While this broker is starting, its metadata may lack
+    /// grants, so a denial becomes [`Denied::Undecided`].
     fn decide<T>(
         &self,
         subject: &Identity,

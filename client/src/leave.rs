@@ -22,8 +22,9 @@ pub struct Leaving {
 }
 
 impl Leaving {
-    /// Creates the connections from the addresses of the broker's client listener and peer
-    /// listener. Requests to the peer listener are signed.
+    /// Creates the connections to a broker. `broker` is the address of its client listener, and
+    /// `peer` is that of its peer listener. Requests to the peer listener are signed with `secret`,
+    /// if given.
     ///
     /// # Errors
     /// See [`ConnectError`].

@@ -170,11 +170,11 @@ pub struct Installation {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub place: Installation,
-    /// The namespaces whose `Topic` objects may take ownership of an existing topic on the brokers
-    /// that belongs to no namespace.
+    /// The namespaces whose `Topic` objects may adopt an existing topic if no namespace owns that
+    /// topic.
     pub adopters: Watched,
-    /// `None` if tenancy is disabled. Otherwise the operator watches all namespaces, and this field
-    /// lists the namespaces that are not tenants but whose resources are still reconciled.
+    /// The namespaces that are reconciled although they are not tenants. `None` if tenancy is
+    /// disabled. With tenancy, the operator watches all namespaces.
     pub tenancy: Option<Watched>,
     /// Addresses of brokers.
     pub brokers: Vec<String>,

@@ -255,7 +255,7 @@ impl Cluster {
             .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Returns the environment that the harness gives a broker at `place`.
+    /// Returns the environment variables for a broker with the addresses and files in `place`.
     pub fn broker_environment(&self, place: &BrokerLayout) -> Vec<(String, String)> {
         let discovery = if self.settings.discovery {
             self.discovery_url()

@@ -187,11 +187,12 @@ pub fn run_with(
     }
 }
 
-/// Like [`run`], but renders and hashes the text of every event, to prove that a run is
-/// reproducible.
+/// Like [`run`], but renders and hashes the text of every event. Comparing two such runs proves
+/// that a run is reproducible.
 ///
 /// # Errors
-/// The same as for [`run`], except that the faults are not reduced to a smaller set.
+/// The same as for [`run`], but does not search for a smaller set of faults that causes the
+/// failure.
 pub fn run_verbose(
     seed: u64,
     scenario: &Scenario,

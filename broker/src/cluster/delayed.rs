@@ -25,8 +25,8 @@ pub(crate) enum Question {
     /// Returns the total size in bytes of each topic's pending delayed records.
     Bytes(oneshot::Sender<BTreeMap<TopicId, u64>>),
     /// Counts the pending delayed records of `topic`, and lists up to `limit` of its pending
-    /// publishes. The list starts at `from`, which is a due time and the offset at which a publish
-    /// was first stored. See [`pubsub_core::delay::Pending::summary`].
+    /// publishes. `from` is the cursor at which the list starts: a due time, and the offset at
+    /// which a publish was first stored. See [`pubsub_core::delay::Pending::summary`].
     List {
         topic: TopicId,
         from: (i64, Offset),
@@ -40,8 +40,8 @@ pub(crate) enum Question {
         origins: Vec<Offset>,
         reply: oneshot::Sender<Vec<(Offset, Offset)>>,
     },
-    /// Cancels the records with this id, or all records if there is no id. An error means that
-    /// nothing was cancelled.
+    /// Cancels the topic's delayed records that have this `id`, or all of its delayed records if
+    /// `id` is `None`. An error means that nothing was cancelled.
     Cancel {
         topic: TopicId,
         id: Option<Uuid>,
@@ -63,7 +63,7 @@ pub(crate) fn delay_topic_name() -> &'static TopicName {
     &NAME
 }
 
-/// The number of pending delayed publishes in each internal partition that this broker leads.
+/// The number of pending delayed publishes in each partition of `__later` that this broker leads.
 /// Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delayed(Arc<Mutex<Counts>>);
@@ -79,9 +79,9 @@ impl Delayed {
         self.counts().values().map(|(count, _)| count).sum()
     }
 
-    /// Returns the inbox of the task that schedules the delayed records of the internal partition
-    /// in `led`. Returns `None` unless this broker leads that partition in the leader epoch in
-    /// `led`, and has finished replaying the partition's log.
+    /// Returns the inbox of the scheduler task for `led`, a partition of `__later` and a leader
+    /// epoch. Returns `None` unless this broker leads the partition in that epoch and has replayed
+    /// its log.
     pub(crate) fn task(&self, led: Led) -> Option<mpsc::Sender<Question>> {
         Some(self.counts().get(&led)?.1.clone())
     }
@@ -97,8 +97,8 @@ impl Delayed {
         count.await.ok()
     }
 
-    /// Returns the size in bytes of each topic's pending delayed records, separately for each
-    /// partition of the internal delay topic that this broker leads. A partition is omitted if its
+    /// Returns the size of each topic's pending delayed records, in bytes. The result has one entry
+    /// for each partition of `__later` that this broker leads. A partition is omitted if its
     /// scheduler task does not respond within `timeout`.
     pub(crate) async fn bytes_by_topic(
         &self,
@@ -124,8 +124,8 @@ impl Delayed {
             .collect()
     }
 
-    /// Creates the handle through which a partition's task publishes its pending count. Also
-    /// returns the receiver of the requests for that task.
+    /// Creates the handle through which a partition's scheduler task reports its number of pending
+    /// delayed publishes. Also returns the receiving end of that task's inbox.
     pub(crate) fn show(&self, led: Led) -> (Shown, mpsc::Receiver<Question>) {
         let (asker, questions) = mpsc::channel(QUESTIONS_MAX);
         (

@@ -49,10 +49,9 @@ pub(super) fn load(
     recover::check_segments(&shared, records, &found.head)?;
     for (seal, found) in unknown {
         let is_needed = match keys::count_batches(&shared, records, Some(seal), 1) {
-            // A segment is corrupt, so its batches cannot be counted. `seal` identifies an
-            // encryption key that was not given to the broker. Assume that this key is needed,
-            // because the segment has held batches encrypted with it, and some of them may still be
-            // readable.
+            // `seal` identifies an encryption key that the broker was not given. A corrupt segment
+            // once held batches encrypted with that key, and they cannot be counted. Some may still
+            // be readable, so assume that the key is needed.
             Err(StoreError::Corrupt { .. }) => true,
             count => count.map_err(|error| OpenError::of_store(&path, error))? > 0,
         };
@@ -121,7 +120,7 @@ pub(super) struct Threads {
     pub(super) ended: watch::Receiver<Option<Arc<StoreError>>>,
 }
 
-/// The state needed to start the threads.
+/// The state needed to start the store's writer and rewriter threads.
 pub(super) struct Launch {
     pub(super) committer: Committer,
     pub(super) shared: Arc<Shared>,

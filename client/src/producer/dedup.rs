@@ -94,8 +94,8 @@ impl Producer {
         for record in records {
             self.check(record, begun).await?;
         }
-        // Let the broker choose the partitions. The records then map to the same partitions no
-        // matter which producer sends or repeats the request.
+        // Unless a partition is configured, let the broker choose the partitions. The records then
+        // go to the same partitions, whichever producer sends or repeats the request.
         let request = Self {
             lanes: None,
             ..self.clone()

@@ -131,9 +131,8 @@ fn a_record_that_waits_for_long_does_not_keep_the_log_from_being_trimmed() {
     let mut world = World::new();
     world.publish(0, 0, After(1_000_000));
     // Partition 9 rejects every delivery in this test, so this record stays pending after its
-    // delivery has started. To let the log be trimmed, the record must be copied to the end of the
-    // log. The delivery's intent (the log entry that announced the delivery) must be copied with
-    // it.
+    // delivery starts. Before the log can be trimmed, the record must be copied to the log's end.
+    // So must its intent, the log entry that announced the delivery.
     world.publish(9, 1, After(1));
     for _ in 0..20 {
         world.append(filler());

@@ -121,7 +121,8 @@ impl ReplicaView {
             .flat_map(|known| known.open.values().copied())
     }
 
-    /// Returns whether a producer has an open transaction in this epoch.
+    /// Returns whether the producer has an open transaction in the producer epoch that `producer`
+    /// specifies.
     pub fn has_open(&self, producer: ProducerEpoch) -> bool {
         let known = self.transactions.0.as_ref();
         let open = known.and_then(|known| known.open.get(&producer.id));
@@ -137,8 +138,8 @@ pub(super) struct Transactions(Option<Box<State>>);
 #[derive(Debug, Default)]
 struct State {
     known: Known,
-    /// The transactional batches and markers at and after [`Known::unstable_from`], the first batch
-    /// whose transaction has no marker below the high watermark.
+    /// The transactional batches and markers from [`Known::unstable_from`] onward. That offset is
+    /// the start of the first batch that still waits for its marker to be below the high watermark.
     unstable: VecDeque<TransactionBatch>,
     /// The markers in `unstable`, by producer id and offset.
     markers: BTreeMap<(u64, Offset), Part>,
@@ -178,8 +179,8 @@ impl Transactions {
         state.index_again();
     }
 
-    /// Advances the last stable offset as far as possible, given the log's range of committed
-    /// offsets.
+    /// Advances the last stable offset as far as possible. `committed` is the range from the log
+    /// start to the high watermark.
     pub(super) fn advance(&mut self, committed: Range<Offset>) {
         let Some(state) = &mut self.0 else { return };
 
@@ -275,9 +276,9 @@ impl State {
             return;
         }
 
-        // The batch is a marker or holds aborted records, so add it to the range that readers skip.
-        // If a visible record lies between that range and this batch, start a new range. The store
-        // then no longer needs to track the commit markers of the old range.
+        // Readers must skip this batch, because it is a marker or holds aborted records. Extend the
+        // `hidden` range, or start a new one if a visible record lies between the range and this
+        // batch. In that case, the store can stop tracking the old range's commit markers.
         if self.known.hidden.end != start {
             self.resolved.append(&mut self.hidden_commits);
             self.known.hidden.start = start;

@@ -21,8 +21,7 @@ use tracing::warn;
 
 /// The names that an object's topic may have.
 struct Candidates {
-    /// The names of existing topics that may already hold the object's records, in order of
-    /// preference.
+    /// Other names under which the object's topic may already exist, in order of preference.
     earlier: Vec<String>,
     /// The name to use for a new topic.
     new: String,
@@ -61,7 +60,8 @@ fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
 
 impl Pass<'_> {
     /// Determines the topic's name on the brokers. Returns `None` if the reconciliation can
-    /// continue with the current name, or the outcome if the reconciliation must end here.
+    /// continue with `self.name`. Otherwise the reconciliation must end, and its outcome is
+    /// returned.
     pub(super) async fn settle_name(&mut self) -> Result<Option<Found>, kube::Error> {
         let refused = |objection, message| {
             Ok(Some(Found::new(
@@ -73,8 +73,8 @@ impl Pass<'_> {
         let tenancy = self.job.tenancy.clone();
         let namespace = self.me.namespace.clone();
 
-        // The topic's name is chosen only while the object has never had a topic on the brokers.
-        // After that, the name is final.
+        // Choose the name only if no topic has ever existed on the brokers for this object. Once
+        // one has existed, the name is final.
         if !self.topic.had_topic() {
             if self.awaits_tenant().await? {
                 let message = tenancy::tenant_not_ready(&namespace);
@@ -107,8 +107,8 @@ impl Pass<'_> {
     }
 
     /// Returns whether the object must wait because its namespace is about to become a tenant and
-    /// get a prefix. This may query the API server, because the watch may not yet have delivered a
-    /// `Tenant` that was applied together with this object.
+    /// get a prefix. This may query the API server: if a `Tenant` was applied together with this
+    /// object, the watch may not have delivered it yet.
     async fn awaits_tenant(&self) -> Result<bool, kube::Error> {
         let tenancy = &self.job.tenancy;
         let namespace = &self.me.namespace;
@@ -154,9 +154,9 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Writes the topic's new name to the object's status, and ends the reconciliation pass. Other
-    /// objects that declare the same topic name are looked up before a pass starts, so only the
-    /// next pass can detect a conflict over the new name.
+    /// Writes the topic's new name to the object's status, and ends this reconciliation. Another
+    /// object may already use that name. Only the next reconciliation can detect this, because
+    /// conflicts are looked up before a reconciliation starts.
     async fn rename(&mut self, name: String) -> Result<Found, kube::Error> {
         let outcome = Outcome::Pending(format!("the topic is named {name} on the brokers"));
         let mut status = self.status_without_brokers(&outcome);

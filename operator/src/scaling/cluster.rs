@@ -15,8 +15,8 @@ use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 /// report why a change failed.
 const CHANGE_TIMEOUT_MS: u32 = 8_000;
 
-/// A client for one specific Pubsub cluster, identified by `id`, that is reached through the
-/// configured broker addresses.
+/// A client that sends requests to the configured broker addresses. Only brokers of the cluster
+/// `id` accept these requests.
 pub(super) struct Cluster {
     pub(super) id: String,
     transport: Transport,

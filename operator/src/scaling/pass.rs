@@ -115,8 +115,8 @@ impl Pass<'_> {
         };
 
         // Query the brokers only if the wanted number of brokers is between 1 and the current
-        // number. In the other cases, the operator is either scaling up or stopping all brokers,
-        // and both must work even if no broker responds.
+        // number. Otherwise the operator is scaling up or stopping all brokers. Both must work even
+        // if no broker responds.
         let mut cluster = None;
         if (1..=replicas).contains(&self.manifest.wanted.brokers) {
             let observed = self.observe_brokers(&mut seen).await;
@@ -158,9 +158,9 @@ impl Pass<'_> {
         Ok(cluster)
     }
 
-    /// Records the id of the responding `cluster` in the status ConfigMap. If that is not the
-    /// cluster that the StatefulSet runs, records nothing and returns a `Finding` that explains the
-    /// mismatch.
+    /// Checks that `cluster` is the Pubsub cluster that the StatefulSet runs, and returns a
+    /// `Finding` if it is not. Otherwise records its identity in the status ConfigMap, unless more
+    /// pods are ready than the cluster has brokers.
     async fn identify(
         &self,
         cluster: &Cluster,
@@ -278,10 +278,11 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Fails unless broker `id` is drained. The check sends a drain request instead of reading the
-    /// list of brokers, because the list may come from a broker with stale metadata. A drain
-    /// request is handled by the controller, so its response is current. If `may_be_unknown` is
-    /// set, the check also passes if the cluster does not know the broker.
+    /// Fails unless broker `id` is drained. With `may_be_unknown`, also succeeds if the cluster
+    /// does not know the broker.
+    ///
+    /// The check sends a drain request, because the controller handles it and so the response is
+    /// current. A list of brokers could come from a broker with stale metadata.
     async fn confirm_empty(cluster: &Cluster, id: u32, may_be_unknown: bool) -> anyhow::Result<()> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),

@@ -49,7 +49,8 @@ pub(super) struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    /// Reads the ConfigMap, and publishes its cluster id to the other tasks.
+    /// Reads the status ConfigMap, and shares the cluster id stored in it with the operator's other
+    /// tasks.
     pub(super) async fn open(context: &'a Context, statefulset: &str) -> Result<Self, kube::Error> {
         let status = maps(context).get(&format!("{statefulset}-status")).await?;
         let report = Self { context, status };
@@ -108,9 +109,9 @@ impl<'a> Report<'a> {
             info!(reason, detail = message, "scaling");
             EventType::Normal
         };
-        // Put the start of the message into the event's `action` field, so that different messages
-        // produce separate events. The event recorder merges events that differ only in their
-        // `note` field, which holds the message, and would keep only the first message.
+        // The event recorder merges events that differ only in `note`, the field that holds the
+        // message, and keeps only the first message. Copy the start of the message into `action`,
+        // so that different messages produce separate events.
         let action = message[..message.floor_char_boundary(128)].to_owned();
         let event = Event {
             type_,

@@ -51,10 +51,10 @@ pub(super) fn worst(topic: &TopicDescription) -> Option<(usize, usize)> {
     sizes.min_by_key(|(isr, replicas)| (*isr, std::cmp::Reverse(*replicas)))
 }
 
-/// Returns those in-sync replicas of a partition that are on a running broker.
+/// Returns the in-sync replicas of a partition that are on a running broker.
 ///
-/// The ISR alone is not enough, because the brokers never shrink it below its minimum size. A
-/// broker that is down can therefore stay in the ISR, and writes then wait for that broker.
+/// The ISR never shrinks below its minimum size, so it can include a broker that is down. Writes
+/// then wait for that broker.
 pub(super) fn in_sync<'a>(
     topic: &'a TopicDescription,
     partition: &'a PartitionDescription,

@@ -119,10 +119,10 @@ impl Testimony {
     fn of(samples: &[Sample]) -> Self {
         let mut seen = Self::default();
         let mut began: Option<(Option<bool>, Instant)> = None;
-        // The time of the latest sample in which `Ready` was not `True`. Each sample queries the
-        // brokers slightly before it reads `Ready`, so `Ready` can be `True` again while the
-        // brokers' reports still show the outage. In that case, `Ready` counts as inaccurate only
-        // from this time, and not from the start of the outage.
+        // The time of the latest sample in which `Ready` was not `True`. An inaccurate `Ready` is
+        // measured from this time, if it is later than the start of the outage. This matters at the
+        // end of an outage: a sample queries the brokers first, so it can see the outage and then a
+        // `Ready` that is already `True` again.
         let mut not_ready: Option<Instant> = None;
         for sample in samples {
             let since = match began {

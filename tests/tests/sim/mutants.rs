@@ -6,8 +6,9 @@ use pubsub_core::rules::Weakening;
 use pubsub_tests::sim::scenarios::named;
 use pubsub_tests::sim::search;
 
-/// Disables `rule` and searches for a broken invariant. `places` lists the scenarios to run, each
-/// with its number of seeds. Also checks that the failing seed passes when the rule is enabled.
+/// Disables `rule`, and runs scenarios until an invariant breaks. Then checks that the same seed
+/// passes with the rule enabled. `places` lists each scenario's name and the number of seeds to
+/// try.
 fn found(rule: Weakening, places: &[(&str, u64)]) {
     for (name, seeds) in places {
         let scenario = named(name).unwrap();

@@ -33,8 +33,9 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Corrects the timestamp fields in the Kafka header that a producer sent, as Kafka does. Some
-    /// clients omit the batch's greatest timestamp, but searches by timestamp rely on it.
+    /// Corrects the timestamp fields in a producer's Kafka header, as Kafka does. Some clients omit
+    /// the batch's greatest timestamp, but searches by timestamp rely on it. `delta_max` is the
+    /// greatest timestamp minus the batch's first timestamp.
     pub(super) fn with_create_time(self, delta_max: i64) -> Self {
         let greatest =
             i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);

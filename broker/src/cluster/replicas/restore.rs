@@ -20,8 +20,8 @@ pub(super) struct Restore {
 }
 
 impl ReplicasHandle {
-    /// Appends contiguous batches with their offsets and timestamps, and waits for all in-sync
-    /// replicas.
+    /// Appends contiguous batches from a backup, keeping their original offsets and timestamps.
+    /// Waits until all in-sync replicas have them.
     ///
     /// # Errors
     /// See [`AppendError`].
@@ -69,8 +69,8 @@ impl ReplicasTask {
             reply,
         } = restore;
 
-        // Register the reply channel only under the ticket of the last batch. The results of the
-        // earlier batches are dropped, because the last batch succeeds only if they did.
+        // Each append is identified by a ticket number. Register the reply channel only for the
+        // last batch's ticket, because the last batch succeeds only if all earlier batches did.
         let last = Ticket(self.next_ticket + u64::try_from(batches.len())?);
         self.publishers.insert(last, Publisher { reply, permit });
 

@@ -113,8 +113,8 @@ impl Conversation {
         verdict
     }
 
-    /// Returns the transactional batches that the caller may publish. Omits a batch if an earlier
-    /// batch of the same producer is [`Unverified`] and must be resent first.
+    /// Returns the transactional batches that the caller is authorized to publish. Omits a batch if
+    /// the producer must first resend an earlier batch that was rejected (see [`Unverified`]).
     fn batches_in_order(
         &self,
         produce: &Produce<'_>,

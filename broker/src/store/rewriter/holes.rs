@@ -27,9 +27,9 @@ pub(super) struct Holes {
     /// The page number of the freelist trunk page to visit next, or 0 if no walk is in progress. A
     /// trunk page lists free pages and links to the next trunk page.
     next: u32,
-    /// `first` is the freelist trunk page at which the current walk began, and `last` is the one at
-    /// which the previous walk began. The current walk ends at `last`, because the previous walk
-    /// already punched holes for the rest of the freelist.
+    /// Each traversal (walk) of the freelist starts at the list's first trunk page. `first` is that
+    /// page for the current walk, and `last` is that page for the previous walk. The current walk
+    /// ends at `last`, because the previous walk already punched holes from there on.
     first: u32,
     last: u32,
     has_walked: bool,

@@ -33,12 +33,12 @@ impl Tenants {
         }
     }
 
-    /// Returns the tenant whose prefix a name starts with.
+    /// Returns the tenant that owns `name`, that is, the tenant whose prefix is at the start of
+    /// `name`.
     pub fn of(&self, name: &str) -> Option<(&str, &Tenant)> {
-        // Only one prefix needs to be checked: the last one that sorts at or before `name`. Suppose
-        // that `name` starts with a tenant's prefix. Any string that sorts between that prefix and
-        // `name` starts with the same prefix. Such a string cannot be another tenant's prefix,
-        // because no prefix starts with another.
+        // Only the last prefix that sorts at or before `name` can match. If `name` starts with a
+        // prefix P, so does every string that sorts between P and `name`. None of those strings is
+        // another tenant's prefix, because no tenant's prefix starts with another tenant's.
         let mut before = self
             .names_by_prefix
             .range::<str, _>((Bound::Unbounded, Bound::Included(name)));

@@ -33,7 +33,7 @@ fn profile(id: ConsumerId, assignor: &str) -> Profile {
     }
 }
 
-/// A coordinator with its log, which is compacted often.
+/// A group coordinator and its log. The log is compacted often.
 struct World {
     groups: Groups,
     log: Vec<Record>,

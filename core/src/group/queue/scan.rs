@@ -13,9 +13,10 @@ use crate::limits::{WORK_AHEAD_MIN, WORK_HELD_MAX};
 const PROBE_MS: u64 = 1_000;
 
 impl Queue {
-    /// Returns the offset from which to continue scanning the partition. Returns `None` if no scan
-    /// should start now: enough records are already known, the queue is at its limit of open or
-    /// held-back records, or a scan request is in flight.
+    /// Returns the offset from which to continue scanning the partition for jobs. Returns `None` if
+    /// enough jobs are already known, or if a scan request is in flight. Also returns `None` if the
+    /// queue has reached its limit of unfinished jobs, or of records that wait for an earlier
+    /// record with the same key.
     pub(in crate::group) fn next_peek(&self) -> Option<Offset> {
         let wanted = self.free.len() < WORK_AHEAD_MIN || self.has_unknown_keys();
         (wanted && !self.is_peeking && !self.is_at_limit()).then_some(self.seen)
@@ -32,16 +33,15 @@ impl Queue {
     }
 
     /// Returns the timestamp up to which this partition's unfinished records have been scanned, so
-    /// that their keys are known. Returns `None` if there is no such timestamp.
+    /// that their keys are known. Returns `None` if that point is not known yet.
     ///
-    /// Adding partitions to a topic moves some keys to other partitions. This partition may
-    /// therefore hold an older, unscanned record with the same key as a record in another
-    /// partition. To keep each key in order, all partitions hold back keyed records that are newer
-    /// than the returned timestamp.
+    /// Adding partitions to a topic moves some keys to other partitions. An unscanned record here
+    /// may therefore have the same key as a newer record in another partition. To keep each key in
+    /// order, all partitions hold back keyed records that are newer than the returned timestamp.
     ///
     /// In two cases, the result is `u64::MAX` and nothing is held back:
-    /// - The scan has reached the end of the log. It has then seen all records that were published
-    ///   before partitions were added to the topic.
+    /// - The scan has reached the end of the log, so it has seen every record from before
+    ///   partitions were added.
     /// - The scan is stalled, and the topic is not known to have gained partitions (`grown` is
     ///   false).
     ///
@@ -90,8 +90,8 @@ impl Queue {
                 continue;
             }
 
-            // The coordinator's log does not store the keys of open jobs, so set an open job's key
-            // when the scan reaches its record.
+            // An open job has been delivered but not finished. The coordinator's log does not store
+            // its key, so set the key when the scan reaches the job's record.
             let key = key.filter(|_| ordered);
             if let Some(open) = self.open.get_mut(offset) {
                 open.key = key;
@@ -131,16 +131,16 @@ impl Queue {
         ranges.iter().map(count).sum()
     }
 
-    /// Records that a request to scan the partition has failed.
+    /// Notes that a request to scan the partition for jobs has failed.
     pub(in crate::group) fn not_found(&mut self) {
         self.is_peeking = false;
         self.at_end = false;
         self.unreachable = true;
     }
 
-    /// Returns whether this partition's queue was created or imported after the last
-    /// [`Queue::reset_peek`]. If so, the scans of all of the topic's partitions must restart, to
-    /// keep records with the same key in order.
+    /// Returns whether this partition's queue was created, or imported from a backup, after the
+    /// last [`Queue::reset_peek`]. If so, every partition of the topic must restart its scan for
+    /// jobs, so that records with the same key stay in order.
     pub(in crate::group) fn is_new(&self) -> bool {
         !self.attached
     }
@@ -163,9 +163,9 @@ impl Queue {
         self.open.values_mut().for_each(|open| open.key = None);
     }
 
-    /// Returns the offset of the next failed job whose record should be checked for existence, or
-    /// `None` if no such check (a probe) is due. Only jobs that block a newer record with the same
-    /// key are checked.
+    /// Returns the offset of the next failed job to probe, or `None` if no probe is due. A probe
+    /// checks that compaction has not removed the job's record. A job is probed only if it blocks a
+    /// newer record with the same key.
     pub(in crate::group) fn next_probe(&mut self, now: Mono) -> Option<Offset> {
         let (due, from) = self.probe;
         if now < due {

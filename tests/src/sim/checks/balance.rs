@@ -44,10 +44,9 @@ pub(super) fn check(before: &Image, image: &Image) -> Checked {
         let Some(planned) = old.placement.planned() else {
             continue;
         };
-        // The rule that moves start only in a healthy cluster (B1) applies only to moves that a
-        // rebalance starts. A drain or an admin request may start a move to the same replicas, so
-        // the two cases must be distinguished. Only a move by the rebalance both leaves
-        // `image.balancing` unchanged and resets the partition's placement to the default.
+        // B1 requires a healthy cluster only for moves that a rebalance starts. A drain or an admin
+        // request may start a move to the same replicas. Only a rebalance's move leaves
+        // `image.balancing` unchanged and also resets the partition's placement to the default.
         let is_planned =
             image.balancing == before.balancing && entry.placement == Default::default();
         if is_planned

@@ -240,10 +240,10 @@ pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A controller proposes an image, but its ACCEPT messages are lost, so no other broker accepts the
-/// image. The controller is then killed and restarted, and a controller of a later epoch may adopt
-/// the uncommitted image. This repeats eight times, so that the later controller fails soon
-/// afterwards too.
+/// A controller proposes an image, but its ACCEPT messages are lost, so only the controller itself
+/// stores the image. It is then killed and restarted, and the next controller may adopt the
+/// uncommitted image. The scenario repeats this eight times, so that each new controller soon fails
+/// too.
 pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     for round in 0..8 {
         let old = controller_but(world, None)?;

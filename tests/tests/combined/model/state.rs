@@ -25,7 +25,7 @@ pub(super) struct Topic {
     pub(super) queues: [Queue; 2],
     /// The publishes whose idempotency keys the topic must still remember.
     pub(super) keyed: Vec<Keyed>,
-    /// Delayed records that do not come due during the run, by their id.
+    /// The delayed records that stay pending for the whole test, by id.
     pub(super) scheduled: BTreeMap<String, Expected>,
 }
 
@@ -123,9 +123,9 @@ impl Topic {
             .collect()
     }
 
-    /// Returns the position of the record that a key lookup must return, which is the newest
-    /// committed record with that key. Unlike a read, a key lookup also finds records that come
-    /// after the start of an open transaction.
+    /// Returns the partition and offset of the newest committed record with `key`. A key lookup
+    /// must return this record. Unlike a read, a lookup also finds records after the start of an
+    /// open transaction.
     pub(super) fn newest(&self, key: Option<&[u8]>) -> Option<Position> {
         let logs = self.partitions.iter().enumerate();
         let all = logs.flat_map(|(index, log)| {
@@ -184,8 +184,8 @@ impl Topic {
         }
     }
 
-    /// Checks that `offsets` lists the partition's offsets in order, starting at `from`. A gap is
-    /// allowed only where compaction or a transaction explains it.
+    /// Checks that `offsets` lists the partition's offsets in order, starting at `from`. An offset
+    /// may be missing only because of compaction or a transaction.
     pub(super) fn check_order(&self, (partition, from): Position, offsets: &[usize]) -> Result<()> {
         let log = &self.partitions[partition];
         let mut next = from.max(log.start);
@@ -206,9 +206,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the jobs that a queue has not finished. A redriven record counts as a job only for
-    /// the group in which it originally failed, so the records that were redriven for another group
-    /// are excluded.
+    /// Returns the jobs that a queue has not finished. Excludes records that were redriven for
+    /// another group, because a redriven record is a job only for the group in which it failed.
     pub(super) fn unfinished(&self, queue: usize) -> Vec<Position> {
         let Queue { group, jobs, .. } = &self.queues[queue];
         let is_foreign = |(topic, owner): (&str, &str)| topic == self.name && owner != group;
@@ -315,7 +314,7 @@ impl Topic {
     }
 }
 
-/// Returns the position of a record in a JSON response.
+/// Returns the partition and offset of a record in a JSON response.
 pub(super) fn position_of(record: &serde_json::Value) -> Result<Position> {
     Ok((number(&record["partition"])?, number(&record["offset"])?))
 }
