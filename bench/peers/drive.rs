@@ -63,7 +63,7 @@ impl Publisher<'_> {
             .collect()
     }
 
-    /// Returns the partitions of the broker that this connection publishes to. The list is rotated
+    /// Returns the partitions to publish to, all on this connection's broker. The list is rotated
     /// so that each connection starts at a different partition, as independent publishers would.
     fn partitions(&self) -> Vec<u32> {
         let mut partitions = self.route.partitions.clone();

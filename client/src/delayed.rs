@@ -7,9 +7,8 @@ use pubsub_api::wire::delayed::{DelayedCancelled, DelayedList};
 use reqwest::Method;
 use std::time::Duration;
 
-/// The timeout of one request attempt. It is longer than the time for which a broker waits for a
-/// failover or for a large cancellation, so that the client does not give up before the broker
-/// responds.
+/// The timeout of one request attempt. A broker may delay its response during a failover or a large
+/// cancellation. This timeout is longer than that delay, so that the client does not give up first.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
@@ -42,9 +41,8 @@ impl Admin {
     ///
     /// # Errors
     /// `DELAYED_RECORD_NOT_FOUND` with status 404 if that publish has no pending records; otherwise
-    /// see [`CallError`]. A request whose response is lost is not retried. A retry that found no
-    /// pending records could not show whether they had been cancelled by the first request or
-    /// delivered.
+    /// see [`CallError`]. If the response is lost, the request is not retried. A 404 on a retry
+    /// would be ambiguous: the records could have been either cancelled or delivered.
     pub async fn cancel_delayed(
         &self,
         topic: &str,

@@ -14,7 +14,8 @@ use crate::record::{Batch, BatchError, Keyed, Thinned};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// When compaction may and must remove records. Ages count from the time of the append.
+/// The time limits that control when compaction removes records. A record's age counts from the
+/// time of its append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// How long a tombstone is kept after all older records with its key have been removed, in
@@ -40,9 +41,9 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Returns how often to check whether a log is due for compaction, in milliseconds. If a
-    /// minimum or maximum compaction lag is set, a log can become due as its records age, without
-    /// any new append. Returns `None` if neither lag is set.
+    /// Returns how often to check whether a log is due for compaction, in milliseconds. With a
+    /// minimum or maximum compaction lag, a log can become due just because its records age.
+    /// Returns `None` if neither lag is set.
     pub fn check_every_ms(self) -> Option<i64> {
         let shortest = self.lag_min_ms.into_iter().chain(self.lag_max_ms).min()?;
         Some((shortest.min(self.tombstone_ms) / 10).min(60_000))
@@ -99,14 +100,13 @@ pub enum Fate {
     Stays,
     /// The batch is replaced by the batch that this variant holds.
     Becomes(Batch),
-    /// The batch is removed, and the batch before it is a gap (a placeholder batch without
-    /// records). That gap is replaced by the larger gap in this variant, which covers the offsets
-    /// of both batches.
+    /// The batch is removed and merged into the gap before it. A gap is a placeholder batch without
+    /// records. This variant holds the enlarged gap, which replaces both batches.
     Joins(Batch),
 }
 
-/// One compaction pass over a log, from the start of the log to the end of the range that
-/// [`Newest`] has indexed.
+/// One compaction pass. It runs from the start of the log to the last offset that [`Newest`] has
+/// indexed.
 #[derive(Debug)]
 pub struct Compaction {
     newest: Newest,
@@ -118,12 +118,12 @@ pub struct Compaction {
     gap: Option<Batch>,
     /// The number of records that were kept so far.
     pub records: u64,
-    /// The number of kept records that are tombstones, or commit or abort markers of transactions.
+    /// The number of tombstones and transaction markers that were kept so far.
     pub deletions: u64,
 }
 
 impl Compaction {
-    /// Starts a pass at the start of the log.
+    /// Begins a compaction pass at the start of the log.
     pub fn new(newest: Newest, settled: Offset) -> Self {
         Self {
             newest,
@@ -140,9 +140,9 @@ impl Compaction {
         self.gap.as_ref()
     }
 
-    /// Decides what to do with the next batch. `remembered` is true if the batch is still needed to
-    /// detect retries of its idempotent producer, in which case its header is kept. `aborted` is
-    /// true if its records belong to an aborted transaction.
+    /// Decides what to do with the next batch. `remembered` is true if the batch's header must be
+    /// kept to detect retries by an idempotent producer. `aborted` is true if the batch belongs to
+    /// an aborted transaction.
     ///
     /// # Errors
     /// Fails if the batch's records cannot be decompressed or are malformed (see [`Batch::plain`]).

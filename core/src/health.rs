@@ -34,8 +34,7 @@ pub const ALLOWANCE_STEP_MS: u64 = 50;
 const REPORT_MS: u64 = 500;
 const REPORT_MS_PER_BROKER: u64 = 20;
 /// The link to a broker counts as down after this many consecutive health reports from that broker
-/// are missed. This takes longer than fencing a dead broker, so a dead broker is not mistaken for a
-/// broken link.
+/// are missed. A dead broker is fenced sooner than that, so it is not mistaken for a broken link.
 const MISSED_REPORTS: u64 = 6;
 /// After a broker goes down, comes back or is blocked on its disk, its links are not reported as
 /// down for this many health report intervals.
@@ -44,9 +43,9 @@ const SETTLING_REPORTS: u64 = 10;
 /// are attributed to its disk rather than to its links.
 const WAITING_MS: u64 = 1_000;
 const STALLED_MS: u64 = 5_000;
-/// A write counts as stalled only after it has taken at least as long as this many disk syncs. A
-/// write that starts a segment or a checkpoint needs many syncs, and must not be mistaken for a
-/// stall on a slow disk.
+/// A write counts as stalled only after it has lasted as long as this many disk syncs. Creating a
+/// segment or running a checkpoint needs many syncs. On a slow disk, such a write must not be
+/// mistaken for a stall.
 const STALLED_SYNCS: u64 = 32;
 /// A broker counts as slow only if a measured delay is at least this many times the median delay of
 /// its peers. The delay must also reach the absolute threshold for its kind, which the constants
@@ -79,8 +78,8 @@ pub struct Observation {
     pub corrupt: bool,
     /// New client connections are being rejected.
     pub at_connection_limit: bool,
-    /// The brokers with follower replicas that have not responded to this broker's replication
-    /// requests for several seconds (see [`crate::partition::Replicas::unresponsive`]).
+    /// The brokers whose followers have not responded to this broker's replication requests for
+    /// several seconds (see [`crate::partition::Replicas::unresponsive`]).
     pub unresponsive: BTreeSet<BrokerId>,
 }
 
@@ -129,8 +128,8 @@ struct Member {
     unsettled_at: u64,
 }
 
-/// The history of a fault that moves leadership away from a broker. It records when the fault was
-/// last seen, and for how long after that the broker is still avoided.
+/// A current or recent fault of a broker or link. After the fault was last seen, the affected
+/// brokers are still avoided as leaders for `hold_ms`.
 #[derive(Debug)]
 struct Episode {
     seen_at: u64,
@@ -138,7 +137,7 @@ struct Episode {
 }
 
 impl Monitor {
-    /// Creates the monitor of a process.
+    /// Creates the health monitor for broker `me`.
     pub fn new(now: Mono, me: BrokerId, run_id: RunId, timeout_scale: u32, rules: Rules) -> Self {
         Self {
             me,
@@ -242,7 +241,7 @@ impl Monitor {
     }
 
     /// Updates the set of monitored brokers from the image. When a broker restarts, its recent
-    /// faults are forgotten, because operators restart a broker in order to fix a fault.
+    /// faults are forgotten, because administrators restart a broker to fix a fault.
     fn follow(&mut self, image: &Image) {
         self.members
             .retain(|id, member| image.registered(*id, member.run_id).is_some());
@@ -358,9 +357,9 @@ impl Monitor {
             let peers = self.members.iter().filter(|(_, member)| member.is_alive);
             let ends = peers.map(|(peer, _)| (broker.min(*peer), broker.max(*peer)));
             let (down, up): (Vec<_>, Vec<_>) = ends.partition(|ends| links.contains(ends));
-            // The controller has fenced this broker, but perhaps only because the link between the
-            // two is down. If the broker can still reach other brokers, report its broken links
-            // instead of reporting the broker as unreachable.
+            // The controller has fenced `broker`, but perhaps only because the link between the two
+            // is down. If `broker` can still reach other brokers, report its broken links instead
+            // of reporting it as unreachable.
             if !down.is_empty() && !up.is_empty() && self.is_heard(broker) {
                 faults.extend(down.iter().map(link));
             } else {
@@ -379,9 +378,9 @@ impl Monitor {
         self.hold(handicaps, image);
     }
 
-    /// Returns the allowance by which timeouts are extended, in milliseconds. It is the longest
-    /// disk sync time of any broker, or this broker's pause time if that is longer. The result is
-    /// capped and rounded down.
+    /// Returns the allowance by which timeouts are extended, in milliseconds. It is the disk sync
+    /// time of the slowest broker, or this process's pause time if that is longer. Each of these
+    /// times is the best of its recent samples. The result is capped and rounded down.
     fn allowance_ms(&self) -> u64 {
         let own_ms = self.syncs.delay().best_ms.max(self.pauses.delay().best_ms);
         let syncs = self.reports().map(|(_, report)| report.sync.best_ms);
@@ -394,9 +393,9 @@ impl Monitor {
     /// those two measurements.
     fn slowness(&self, broker: BrokerId, report: &Report) -> Option<Cause> {
         let is_slow = |cause: Cause, threshold_ms: u64, delay: fn(&Report) -> Delay| {
-            // To detect a new fault, compare this broker with its peers' worst samples. If the
-            // fault has already been detected, compare with their best samples instead, so that one
-            // bad sample from a peer does not clear the fault.
+            // To detect a new fault, compare `broker` with its peers' worst samples. If the fault
+            // has already been detected, compare with their best samples instead. Otherwise one bad
+            // sample from a peer could clear the fault.
             let is_established = self.assessment.faults.contains(&Fault { broker, cause });
             let peers = self
                 .reports()
@@ -467,9 +466,9 @@ impl Monitor {
             .any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
     }
 
-    /// Marks brokers and links as impaired in the assessment. This covers the `current` faults, and
-    /// recently ended faults that are still within their hold time. The hold time is how long a
-    /// broker is still avoided as a leader after its fault has ended.
+    /// Records in the assessment which brokers and links are impaired: those with a `current`
+    /// fault, and those whose fault ended recently. An ended fault still counts for its episode's
+    /// `hold_ms`, so that leadership does not return too soon.
     fn hold(&mut self, current: BTreeSet<Fault>, image: &Image) {
         for fault in current {
             let episode = self.episodes.entry(fault).or_insert(Episode {

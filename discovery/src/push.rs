@@ -1,5 +1,5 @@
-//! Pushes changes to brokers. Each broker has its own task, so that an unresponsive broker does not
-//! delay the others.
+//! Pushes changes of the broker list to the brokers. One task runs per broker, so that an
+//! unresponsive broker does not delay the others.
 
 use crate::metrics::Metrics;
 use anyhow::Context;
@@ -18,8 +18,8 @@ pub const UPDATE_PATH: &str = "/internal/discovery/update";
 
 /// The timeout for one push attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum number of attempts to push one change to one broker. If all fail, the broker gets
-/// the map at its next registration.
+/// The maximum number of attempts to push one version of the broker list to one broker. If all
+/// fail, the broker gets the list at its next registration.
 const ATTEMPTS_MAX: u32 = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -69,9 +69,9 @@ impl Pusher {
         })
     }
 
-    /// Sends the current map, and then every later map, to the broker at `peer_url`. If the map
-    /// changes several times while a push is in flight, only the newest version is sent next.
-    /// Returns when `maps` is closed.
+    /// Sends the current broker list from `maps`, and then every later version, to the broker at
+    /// `peer_url`. If the list changes several times during a push, only the newest version is sent
+    /// next. Returns when `maps` is closed.
     ///
     /// # Cancel safety
     /// May be dropped at any time. A request in flight may or may not have arrived.

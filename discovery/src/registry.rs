@@ -102,9 +102,9 @@ impl Registry {
         }
     }
 
-    /// Stores `report`, the controller's list of live brokers, if its sender is serving (it is
-    /// registered, has a controller and has a working disk). Returns the most recently stored
-    /// report, unless that report has expired.
+    /// Stores `report`, the controller's list of live brokers, and returns the latest stored report
+    /// unless it has expired. `report` is ignored unless its sender is registered, has a controller
+    /// and has a working disk.
     pub fn exchange_membership(
         &mut self,
         now: Mono,

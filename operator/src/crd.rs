@@ -430,9 +430,9 @@ pub fn definition() -> CustomResourceDefinition {
         let Some(schema) = schema else { continue };
         // Make the spec optional, because none of its fields is required.
         //
-        // An omitted spec gets a default value, because the validation rules that compare the new
-        // spec with the old spec need both to exist. The default value must spell out every field's
-        // default, because the API server checks it against those rules when the CRD is installed.
+        // Some validation rules compare the new spec with the old one, so both must exist. An
+        // omitted spec therefore gets a default value. That value must list every field's default,
+        // because the API server checks it against those rules when the CRD is installed.
         schema.required = None;
         if let Some(spec) = schema
             .properties

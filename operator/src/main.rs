@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// The mimalloc allocator replaces musl's allocator, which lets only one thread allocate at a time.
+/// Replaces musl's allocator with mimalloc, because musl lets only one thread allocate at a time.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -28,8 +28,8 @@ use tracing::{info, warn};
 /// How long a request to the brokers is retried. After that time the reconciliation fails and is
 /// queued again, so that other objects can be reconciled in the meantime.
 const BROKER_DEADLINE: Duration = Duration::from_secs(5);
-/// The response and connect timeouts for observing a broker. They are short because another broker
-/// can serve the same request.
+/// The response and connect timeouts for polling a broker for its state. They are short because
+/// another broker can serve the same request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of events from the brokers' event feed that can wait in the queue of the

@@ -19,8 +19,8 @@ pub enum Unit {
     Nanoseconds,
 }
 
-/// Finds the unit in which `number` is a Unix timestamp in the years 2001 to 2099. Returns that
-/// unit and the timestamp in milliseconds.
+/// Infers the unit of the Unix timestamp `number`, assuming a time in the years 2001 to 2099.
+/// Returns the unit, and the timestamp converted to milliseconds.
 pub fn time_meant(number: i128) -> Option<(Unit, i64)> {
     let units = [
         (Unit::Seconds, 1),

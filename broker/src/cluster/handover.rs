@@ -17,9 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The interval between checks of whether the paused partitions have finished their publishes in
-/// flight. Polling is used so that each publish does not have to send a notification when it
-/// completes.
+/// The interval between checks of whether paused partitions still have publishes in flight. Polling
+/// spares each publish from sending a notification when it completes.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// Serves the controller's pause requests until cancelled.
@@ -89,10 +88,10 @@ async fn await_idle(broker: &Broker, terms: &[Term], wait: Duration) -> Vec<Term
                 return false;
             };
             let view = view.borrow();
-            // Also wait until the high watermark reaches the log end. Records with `acks=leader` or
-            // `acks=none` are acknowledged before the next leader has them, so they could otherwise
-            // be lost. The log end is sampled only once, because some of the broker's internal
-            // appends continue during the pause and keep advancing it.
+            // Also wait until the high watermark reaches the log end. Otherwise records with
+            // `acks=leader` or `acks=none` could be lost, because they are acknowledged before the
+            // next leader has them. Sample the log end only once, because some internal appends
+            // continue during the pause.
             view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
         });
         idle.extend(done.map(|(term, _)| term));

@@ -40,9 +40,8 @@ impl Watchdog {
         }
     }
 
-    /// Checks the writer's progress. Returns for how many consecutive checks the oldest unfinished
-    /// write has stayed the same, or 0 if the writer is idle or has made progress since the last
-    /// check.
+    /// Checks the writer's progress. Returns the number of consecutive checks that found the writer
+    /// stuck on the same write. Returns 0 if the writer is idle or has made progress.
     pub(crate) fn check(&mut self) -> u64 {
         let finished = self.counts.finished.load(Ordering::Relaxed);
         let awaited = (self.counts.started.load(Ordering::Relaxed) > finished).then_some(finished);

@@ -43,11 +43,11 @@ pub struct Rights {
     held: Vec<(Source, GrantSpec)>,
     /// All tenants of the cluster.
     tenants: Arc<Tenants>,
-    /// The user groups through which the caller got these rights. The caller's other groups are not
-    /// needed for any of the rights.
+    /// The user groups that gave the caller these rights. The rights would be the same without the
+    /// caller's other groups.
     used_groups: BTreeSet<String>,
-    /// When these rights must be computed again because a token entry expires, in milliseconds
-    /// since 1970. This is the earliest expiry time of the entries that list the caller's token.
+    /// When these rights must be recomputed, in milliseconds since the Unix epoch. Grants and
+    /// tenants can list the caller's token with an expiry time, and this is the earliest such time.
     pub until_ms: Option<i64>,
 }
 

@@ -99,8 +99,8 @@ pub enum Event {
         joined: Vec<BrokerId>,
         /// The replicas that left the ISR.
         left: Vec<BrokerId>,
-        /// Why the ISR changed. If replicas left, this is the reason why the last replica in `left`
-        /// did. Otherwise it is the reason why the replicas in `joined` joined.
+        /// Why the ISR changed. If several replicas left, this is the cause for the last one in
+        /// `left`.
         cause: IsrCause,
     },
     /// A partition's replicas changed, or the lists of replicas to be added and removed changed.

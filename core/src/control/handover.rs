@@ -107,9 +107,9 @@ impl Handovers {
         until.is_some_and(|until| now < *until)
     }
 
-    /// Returns the operations in `ops` that may be proposed now. An operation whose pause request
-    /// has timed out is included. Use this method for changes that an administrator requested,
-    /// because a stuck leader must not block those.
+    /// Returns the operations in `ops` that may be proposed now. A leader change is included even
+    /// if the current leader failed to pause publishes in time. Use this method for an
+    /// administrator's changes, which a stuck leader must not block.
     pub(super) fn due(
         &mut self,
         now: Mono,
@@ -121,13 +121,12 @@ impl Handovers {
         ops
     }
 
-    /// Returns the unsent requests to pause publishes before a leader change, grouped by the
-    /// partition leader that must receive them. Also discards the requests whose pauses have
-    /// expired.
+    /// Returns the unsent pause requests, grouped by the partition leader that must receive them.
+    /// Also discards expired pause requests that no pending leader change needs.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
-        // Keep an expired pause request if a pending change still needs it, instead of discarding
-        // it and sending a new request. Otherwise a change that involves several partitions might
-        // never find all of them paused at the same time.
+        // Keep an expired pause request while a pending change still needs it. If expired requests
+        // were sent again instead, the partitions of one change might never all be ready at the
+        // same time.
         self.requested
             .retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
         self.postponed.retain(|_, until| now < *until);

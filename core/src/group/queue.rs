@@ -33,15 +33,14 @@ struct Open {
     attempt: u32,
     /// The hash of the record's key, once a scan has read it.
     key: Option<u64>,
-    /// Whether the job must be redelivered in a response of its own, without other jobs. Set when a
-    /// worker times out on the job, because the job may have crashed that worker.
+    /// Whether the job must be redelivered alone, with no other jobs in the response. Set when the
+    /// job times out at a worker, because the job may have crashed that worker.
     alone: bool,
     /// Whether the job was handed back before any worker processed it. Its next delivery is then
     /// not counted as a redelivery after a failure.
     untried: bool,
-    /// The acknowledgement timeout that was sent to the worker with this job, in milliseconds. It
-    /// is stored because the worker schedules its renewals by this value, even if the queue's
-    /// setting changes later.
+    /// The acknowledgement timeout that the worker received with this job, in milliseconds. The
+    /// worker renews the job based on this value, even if the queue's setting changes later.
     granted_ms: u64,
     /// The reason for the last failure.
     error: Option<Arc<str>>,
@@ -117,7 +116,7 @@ pub(super) struct Queue {
     /// The finished ranges above `floor`, as a map from start to exclusive end.
     done: BTreeMap<Offset, Offset>,
     open: BTreeMap<Offset, Open>,
-    /// The number of open jobs that are in flight.
+    /// The number of unfinished jobs that workers currently hold.
     in_flight: usize,
     /// The error message of the most recent job failure. Jobs that fail with the same message share
     /// this allocation.
@@ -127,9 +126,9 @@ pub(super) struct Queue {
     new_errors: BTreeSet<Offset>,
     /// The delivery number of this queue's most recent delivery of a job.
     deliveries: u64,
-    /// The delivery number that this queue assigned first. A worker's receipt contains a delivery
-    /// number. A receipt with a lower number than this is invalid, because it was issued before the
-    /// group's offsets were reset, or for another topic.
+    /// The first delivery number that this queue assigned. A worker's receipt with a lower delivery
+    /// number is invalid: it was issued before the group's offsets were reset, or for another
+    /// topic.
     first_delivery: Option<u64>,
     /// Whether the group has started to process this partition. Records that retention deleted
     /// before the group started are not counted as expired jobs.
@@ -144,21 +143,21 @@ pub(super) struct Queue {
     caught_up: bool,
     /// Whether the last request to scan the partition for new records failed.
     unreachable: bool,
-    /// Whether this queue's scan has been reset since the queue was added to its topic. While this
-    /// is `false`, the topic must restart the scans of all its partitions. Adding a partition can
-    /// move a key to another partition, and the key's older records must be found before its newer
-    /// ones are delivered.
+    /// Whether this queue's scan has been restarted since the queue was added to its topic. If not,
+    /// the scans of all the topic's partitions must restart. The reason is that adding a partition
+    /// can move a key to another partition. The key's older records must be found before its newer
+    /// records are delivered.
     attached: bool,
-    /// The time and the start offset of the next probe. A probe reads the partition to check
-    /// whether compaction has deleted the records of jobs that are waiting for a retry.
+    /// When the next probe is due, and the offset at which it starts. Compaction can delete the
+    /// record of a job that is waiting for a retry. A probe reads the partition to find such jobs.
     probe: (Mono, Offset),
     free: BTreeMap<Offset, Option<Keyed>>,
     keys: BTreeMap<u64, Key>,
-    /// The hashes of the record keys for which a different record is now next in line for delivery.
-    /// The list covers the changes since [`KeyOrder::settle`] last ran.
+    /// The hashes of the record keys whose next deliverable record may have changed since
+    /// [`KeyOrder::settle`] last ran.
     touched: Vec<u64>,
     held: usize,
-    /// The deadlines of open jobs.
+    /// The deadlines of open (delivered but unfinished) jobs.
     times: BTreeSet<(Mono, Offset)>,
     /// The open jobs that are due for redelivery. Jobs that must be delivered without other jobs
     /// are in `alone` instead.
@@ -171,8 +170,8 @@ pub(super) struct Queue {
     dying: Vec<Offset>,
     /// Whether a request to scan the partition for records (a peek) is in flight.
     pub(super) is_peeking: bool,
-    /// Whether the queue has seen every record in the partition. This requires that the last scan
-    /// reached the end of the log, and that the queue has been waiting for new records ever since.
+    /// Whether the queue has seen every record in the partition. True if the last scan reached the
+    /// log end and the queue has been waiting for new records ever since.
     pub(super) at_end: bool,
     /// Counters of redelivered, dead-lettered, expired and skipped records. The counts of skipped
     /// records survive a change of coordinator. The other counts restart at 0.
@@ -207,8 +206,8 @@ impl Queue {
         self.deliveries
     }
 
-    /// Returns whether the coordinator's log has records about this queue, or the queue has changes
-    /// that will be written to that log.
+    /// Returns whether the coordinator's log has any state of this queue, or will have once pending
+    /// changes are written.
     pub(super) fn is_logged(&self) -> bool {
         self.logged || !self.changed.is_empty() || !self.finished.is_empty()
     }
@@ -218,7 +217,7 @@ impl Queue {
         self.held > 0 || !self.free.is_empty()
     }
 
-    /// Returns whether any job is open.
+    /// Returns whether any job is open (delivered but not finished).
     pub(super) fn is_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -267,12 +266,12 @@ impl Queue {
             .any(|open| matches!(open.state, State::Waiting { .. }))
     }
 
-    /// Returns the number of finished records whose offsets are above the first unfinished record.
+    /// Returns the number of finished records after the first unfinished record.
     fn finished_ahead(&self) -> u64 {
         self.done.iter().map(|(from, end)| end - from).sum()
     }
 
-    /// Returns whether the queue has reached its limit of open jobs.
+    /// Returns whether the queue has reached its limit of open (delivered but unfinished) jobs.
     pub(super) fn is_full(&self) -> bool {
         self.open.len() >= WORK_OPEN_MAX
     }
@@ -283,9 +282,9 @@ impl Queue {
         self.held > 0
     }
 
-    /// Takes a job that must be delivered without other jobs, because a worker timed out on it. If
-    /// ordinary jobs are available too, only every second call returns a job, so that the ordinary
-    /// jobs are also delivered.
+    /// Takes a job that timed out at a worker and must therefore be delivered alone. If ordinary
+    /// jobs are also available, only every second call returns a job, so that the ordinary jobs are
+    /// not starved.
     pub(super) fn take_alone(&mut self, terms: &mut Terms<'_>) -> Option<Handed> {
         let offset = self.alone.first().copied()?;
         self.lone_next = !self.lone_next;
@@ -326,8 +325,8 @@ impl Queue {
         *terms.deliveries = delivery;
         self.first_delivery.get_or_insert(delivery);
 
-        // A job that is delivered for the first time is entered as an open job that no worker has
-        // tried. The code below can then treat first deliveries and redeliveries alike.
+        // On a job's first delivery, insert it as if it were waiting for redelivery, but mark it
+        // `untried`. The code below can then treat first deliveries and redeliveries alike.
         let key = self.take_free(offset);
         let open = self.open.entry(offset).or_insert_with(|| Open {
             key,
@@ -356,7 +355,7 @@ impl Queue {
         }
     }
 
-    /// Changes the state of an open job.
+    /// Changes the state of an open (delivered but unfinished) job.
     fn set(&mut self, offset: Offset, state: State) {
         let Some(open) = self.open.get_mut(&offset) else {
             return;

@@ -83,7 +83,8 @@ impl Objects {
     pub fn put(&mut self, topic: Topic, now: Instant) -> bool {
         let key = Key::of(&topic);
         if let Some(entry) = self.entries.get_mut(&key) {
-            // The watch may deliver an older version than the one that a pass has just written.
+            // The watch may deliver a version that is older than the one that the operator has just
+            // written.
             let is_same_object = entry.topic.metadata.uid == topic.metadata.uid;
             if is_same_object
                 && let Some(known) = version(&entry.topic)
@@ -126,7 +127,8 @@ impl Objects {
         true
     }
 
-    /// Removes an object, and returns it with the other objects that declare the same topic.
+    /// Removes an object. Returns the object, and the keys of the other objects that declare the
+    /// same topic.
     pub fn remove(&mut self, key: &Key) -> Option<(Arc<Topic>, Vec<Key>)> {
         let topic = self.entries.remove(key)?.topic;
         let name = topic.topic_name().to_owned();
@@ -166,8 +168,8 @@ impl Objects {
             .unwrap_or_default()
     }
 
-    /// Returns the oldest other object that is in the same namespace as the object `key` and
-    /// declares the same topic.
+    /// Returns the oldest other object that declares the same topic as the object `key`, in the
+    /// same namespace.
     pub fn rival(&self, key: &Key) -> Option<Owner> {
         self.oldest_other(key, |topic| Key::of(topic).namespace == key.namespace)
     }
@@ -199,9 +201,9 @@ impl Objects {
             return named;
         }
 
-        // Also search the objects that have not been reconciled yet. The lookup above misses them,
-        // because an object is indexed under its topic's full name, with the tenant's prefix, only
-        // after its first reconciliation.
+        // The lookup above misses objects that have not been reconciled yet, so search those too.
+        // An object is indexed under its topic's full name (with the tenant's prefix) only after
+        // its first reconciliation.
         let prefix = tenancy.prefix(&key.namespace);
         let neighbors = self
             .entries

@@ -11,8 +11,9 @@ use kube::ResourceExt;
 use pubsub_core::access::{GRANTS_MAX, GrantSpec};
 use std::collections::BTreeMap;
 
-/// The prefix of the names under which tenants' grants are stored on the brokers. It is not a valid
-/// namespace name, so it cannot collide with the grants of the operator's namespace.
+/// The prefix for the names of tenants' grants on the brokers. The administrator's grants start
+/// with the operator's namespace instead. The two cannot collide, because `_tenants` is not a valid
+/// namespace name.
 pub(super) const OF_TENANTS: &str = "_tenants/";
 /// The condition reason for an object in a namespace whose Grants are ignored.
 pub(super) const IGNORED: &str = "Ignored";
@@ -29,8 +30,8 @@ const ALL_TENANTS_GRANTS_MAX: usize = GRANTS_MAX * 3 / 4;
 /// the message for the object's status condition.
 pub(super) type Planned = Result<GrantSpec, (&'static str, String)>;
 
-/// Returns the name under which the brokers store the grant of the `Grant` object `name` in
-/// `namespace`. `home` is the operator's namespace.
+/// Returns the name under which the brokers store a `Grant` object. `namespace` and `name` identify
+/// the object, and `home` is the operator's namespace.
 pub(super) fn name(home: &str, namespace: &str, name: &str) -> String {
     let kind = if namespace == home { "" } else { OF_TENANTS };
     format!("{kind}{namespace}/{name}")
@@ -113,8 +114,9 @@ fn confined(object: &Grant, prefix: &str) -> Planned {
     for pattern in grant.topics.iter_mut().chain(&mut grant.groups) {
         *pattern = prefixed(prefix, pattern);
     }
-    // Validate the grant before it is sent. If the brokers rejected an invalid grant, the previous
-    // version of that grant would stay in force without counting against the tenant's limits.
+    // Validate the grant here instead of letting the brokers reject it. After a rejection, the
+    // grant's previous version would stay in force on the brokers without counting against the
+    // tenant's limits.
     grant.fault().map_or(Ok(grant), refuse)
 }
 

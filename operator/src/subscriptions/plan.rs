@@ -29,15 +29,15 @@ pub(super) struct Wanted {
     pub(super) partitions: usize,
 }
 
-/// Two `Subscription` objects conflict if they have the same value of this key. It consists of the
-/// object's namespace, the Topic's namespace, the Topic's name and the group.
+/// The key by which `Subscription` objects conflict: two objects conflict if their keys are equal.
+/// The fields are the object's namespace, the Topic's namespace, the Topic's name and the group.
 type Claim = (String, Option<String>, String, String);
 
 /// For each pair of group and topic, the one `Subscription` that may configure the pair.
 ///
-/// If several objects declare the same pair, the oldest object wins. Among objects created in the
-/// same second, the lowest name wins. Objects in different namespaces never compete, because two
-/// namespaces can share a topic only if their groups have different prefixes.
+/// If several objects declare the same pair, the oldest wins. Among objects created in the same
+/// second, the lowest name wins. Objects in different namespaces never compete. Even if they share
+/// a topic, their groups have different prefixes.
 #[derive(Debug, Default)]
 pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
@@ -163,7 +163,8 @@ fn delay_ms(field: &str, text: &str) -> Result<u64, Outcome> {
 }
 
 impl Wanted {
-    /// Returns the group's status for the topic if its settings match the spec.
+    /// Returns the status of the group's work queue on the topic, if the queue's settings match the
+    /// spec.
     pub(super) fn met_by(&self, group: Option<&GroupStatus>) -> Option<WorkStatus> {
         let wanted = &self.settings;
         let found = group?.work.iter().find(|work| work.topic == wanted.topic)?;
@@ -183,9 +184,9 @@ impl Wanted {
 
     /// Returns the request that applies the settings to `group`.
     ///
-    /// Older brokers reject requests that contain newer settings. A newer setting that should have
-    /// its default value is therefore omitted, unless the group currently has a different value
-    /// that must be reset.
+    /// Older brokers reject requests that contain settings from newer releases. The request
+    /// therefore includes such a setting only if the spec or the group's current state has a
+    /// non-default value for it.
     pub(super) fn request(&self, group: Option<&GroupStatus>) -> WorkSettings {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);

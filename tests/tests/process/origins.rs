@@ -106,9 +106,9 @@ async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() 
         shown_to(&leader, &own).await.as_deref(),
         Some(page.as_str())
     );
-    // Three kinds of request must be rejected. The first comes from a page that another program on
-    // this machine serves. The second has the broker's address as its origin, but with another
-    // scheme. The third uses a foreign host name that resolves to the broker.
+    // Three requests must be rejected. The first comes from a page of another program on this
+    // machine. The second has the broker's address as its origin, but with another scheme. The
+    // third uses a foreign host name that resolves to the broker.
     let secure = page.replace("http:", "https:");
     for (origin, host) in [
         ("http://127.0.0.1:9", None),

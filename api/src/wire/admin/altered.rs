@@ -28,9 +28,9 @@ impl TopicAltered {
         }
     }
 
-    /// Adds warnings about keys that now map to a different partition. `before` and `partitions`
-    /// are the topic's configuration and partition count before the change. `had_grown` is true if
-    /// partitions had already been added to the topic before this change.
+    /// Adds warnings about record keys that now map to a different partition. `before` and
+    /// `partitions` are the topic's configuration and partition count before the change.
+    /// `had_grown` is true if an earlier change added partitions to the topic.
     #[must_use]
     pub fn compared_with(
         mut self,

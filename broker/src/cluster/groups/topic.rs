@@ -11,8 +11,8 @@ use std::sync::{Arc, LazyLock};
 /// The maximum number of records in one batch of the internal topic. Even with the longest names,
 /// this many records stay below the batch size limit.
 const BATCH_RECORDS: usize = 1_000;
-/// The maximum size of the keys and values in one batch, unless it has only one record. This leaves
-/// space for the record framing.
+/// The maximum total size of the keys and values in one batch. A batch with a single record may
+/// exceed it. The limit leaves space for record framing within the batch size limit.
 const BATCH_BYTES: usize = 2 * GROUP_RECORD_BYTES_MAX;
 
 pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)> {
@@ -21,9 +21,9 @@ pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)>
     image.topic_by_name(&NAME)
 }
 
-/// Returns the broker that coordinates the groups in a partition of the internal groups topic.
-/// Returns `None` if the partition has no leader, or if the topic does not exist yet. The
-/// controller creates the topic soon after the cluster starts.
+/// Returns the coordinator of the groups that are stored in `partition` of `__groups`. Returns
+/// `None` if the partition has no leader, or if `__groups` does not exist yet. The controller
+/// creates that topic soon after the cluster starts.
 pub(crate) fn coordinator(image: &Image, partition: u32) -> Option<BrokerId> {
     groups_topic(image)?
         .1
@@ -32,7 +32,7 @@ pub(crate) fn coordinator(image: &Image, partition: u32) -> Option<BrokerId> {
         .leader
 }
 
-/// Returns the partitions of the internal topic that `me` leads, with their leader epochs.
+/// Returns the partitions of `__groups` that broker `me` leads, with their leader epochs.
 pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> {
     let Some((_, topic)) = groups_topic(image) else {
         return BTreeMap::new();

@@ -72,9 +72,9 @@ impl Publish<'_> {
         batches.collect()
     }
 
-    /// Returns the partition of a record. If the request has an idempotency key, the round-robin
-    /// counter `turn` is derived from that key instead, so that every broker chooses the same
-    /// partition for a retry.
+    /// Returns the partition of a record. `turn` is the round-robin counter. If the request has an
+    /// idempotency key, a value derived from that key replaces `turn`. Every broker then chooses
+    /// the same partition for a retry.
     pub(super) fn choose(&self, key: Option<&[u8]>, turn: u32) -> u32 {
         let turn = self.claim.map_or(turn, |claim| claim.key.turn());
         choose(

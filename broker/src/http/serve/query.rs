@@ -123,8 +123,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns the value that `choices` maps the parameter's text to. If the text is not in
-    /// `choices`, records an error with `msg`.
+    /// Looks up the parameter `name` in `choices`, and returns the matching value. If nothing
+    /// matches, records a validation error with the message `msg`.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         name: &str,

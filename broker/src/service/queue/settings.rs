@@ -30,11 +30,12 @@ pub(crate) async fn configure(
         cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
         if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
-            // Choosing a dead-letter topic normally requires a grant for that topic. The caller's
-            // principal is then stored with the setting, to authorize later writes of dead letters.
-            // A caller without the grant may still name the default dead-letter topic explicitly,
-            // as a restore from backup does. In that case no principal is stored, so the setting
-            // gives the caller no additional access.
+            // Choosing a dead-letter topic requires a grant for that topic. The caller's principal
+            // is stored with the setting, to authorize later writes of dead letters.
+            //
+            // Naming the default dead-letter topic needs no grant. A restore from backup does this,
+            // for example. If the caller lacks the grant, no principal is stored, so the caller
+            // gains no access.
             let is_default =
                 name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
             match may_redirect(cx, &request.topic, &group, name.as_str()) {

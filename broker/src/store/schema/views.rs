@@ -50,9 +50,8 @@ pub(super) fn records() -> String {
     let batches = both(
         "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",
     );
-    // A replica's row in `part` does not include the size of its batches in the head, and the row's
-    // log end may lag behind those batches. `v_partitions` therefore corrects both values from the
-    // head tables.
+    // A replica's row in `part` does not count the batches in the head: its size omits them, and
+    // its log end may be too low. `v_partitions` corrects both values from the head tables.
     format!(
         "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions; DROP VIEW IF EXISTS v_batches;
 DROP VIEW IF EXISTS v_records; DROP VIEW IF EXISTS stored;

@@ -181,10 +181,9 @@ impl Rig {
         }
     }
 
-    /// Checks that the store recovers from a power failure at the end of `trace`, and from power
-    /// failures shortly after the injected fault at event index `fault`. Unless
-    /// `PUBSUB_TEST_EVERY_FAULT` is set, only two of these cases are checked, and `turn` determines
-    /// which two.
+    /// Checks that the store recovers from power failures shortly after an injected fault, and at
+    /// the end of `trace`. `fault` is the fault's index in `trace`. Unless
+    /// `PUBSUB_TEST_EVERY_FAULT` is set, only two cases are checked, which `turn` selects.
     async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
         let soon = crash_points(trace)
             .into_iter()
@@ -382,10 +381,10 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
     );
     let acknowledged = notes(before, "acknowledged");
     for index in acknowledged..acknowledged + notes(after, "acknowledged") {
-        // When a sync fails on the writer thread or the rewriter thread, the other thread may still
-        // finish and acknowledge its current step. In addition, if the rewriter fails to sync a
-        // segment, the writer may keep acknowledging writes until it learns of the failure. That is
-        // safe, because no new write depends on the rewriter's segments.
+        // Two exceptions are allowed. If a sync fails on the writer or the rewriter thread, the
+        // other thread may still acknowledge its current step. If the rewriter fails to sync a
+        // segment, the writer may acknowledge writes until it learns of the failure. That is safe,
+        // because no new write depends on the rewriter's segments.
         let is_write = matches!(plan.steps[index], Step::Write(_));
         let is_in_flight = index < notes(before, "begun");
         let is_concurrent = match caller.as_str() {

@@ -11,8 +11,8 @@ use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The highest epoch that is given to a producer. The next higher epoch is reserved, because the
-/// transaction marker that fences a producer needs a higher epoch than the producer has.
+/// The highest epoch that is given to a producer. One higher epoch is held in reserve, because
+/// fencing a producer requires a marker with a higher epoch than the producer's.
 const EPOCH_MAX: u16 = i16::MAX as u16 - 1;
 const ID_MASK: u64 = u64::MAX >> 1;
 
@@ -43,9 +43,9 @@ pub(in crate::group) struct Entry {
     /// while the markers are being written.
     marked: Option<ProducerEpoch>,
     participants: Participants,
-    /// The age of the incomplete transaction at `counted_at`, in milliseconds. If there is no
-    /// incomplete transaction, this is the age of the current state. An age is stored instead of a
-    /// time because each coordinator has its own clock.
+    /// The age of the current transaction at `counted_at`, in milliseconds. Between transactions,
+    /// this is the time since `state` last changed. An age is stored instead of a timestamp because
+    /// each coordinator has its own clock.
     age_ms: u64,
     #[serde(skip)]
     counted_at: Mono,
@@ -115,8 +115,8 @@ impl Entry {
             .saturating_add(now.saturating_sub(self.counted_at))
     }
 
-    /// Continues to count the entry's age on a new coordinator's clock, starting at `now`.
-    /// `passed_ms` is added to the age, to account for the time since the entry was stored.
+    /// Resumes counting the entry's age on a new coordinator's clock. `passed_ms` is the time since
+    /// the entry was stored, and is added to the age.
     pub(in crate::group) fn resume(&mut self, now: Mono, passed_ms: u64) {
         self.age_ms = self.age_ms.saturating_add(passed_ms);
         self.counted_at = now;
@@ -254,13 +254,12 @@ impl Entry {
             return Err(Fenced);
         }
 
-        // Abort the open transaction, which increments the epoch. This request is applied a second
-        // time after the abort markers are written.
+        // Abort the open transaction, which increments the epoch. This request is then blocked, and
+        // is applied again after the abort markers are written.
         //
-        // `current` is the id and epoch that the request carries. If the running producer sent the
-        // request, storing `current` in `previous` makes the second application count as a retry.
-        // If a new producer sent it, `current` is `None`, so `previous` is cleared and the old
-        // producer stays fenced.
+        // If the existing producer sent the request, `current` holds its id and epoch. Storing them
+        // in `previous` makes the repeated request count as a retry. If a new producer sent the
+        // request, `current` is `None`. That clears `previous`, so the old producer stays fenced.
         if self.state == State::Ongoing {
             self.decide(FORCED_ABORT);
             self.previous = current;
@@ -327,8 +326,8 @@ impl Entry {
             State::PrepareCommit | State::CompleteCommit => Some(true),
             State::PrepareAbort | State::CompleteAbort => Some(false),
         };
-        // If ending the transaction increments the epoch, a retry still carries the epoch from
-        // before the increment.
+        // Ending a transaction may increment the epoch. In that case, a retry of the request still
+        // carries the previous epoch.
         let is_retry = if decision.raises_epoch {
             Some(producer) == self.previous
         } else {
@@ -398,8 +397,8 @@ impl Entry {
                 id,
                 epoch: epoch + 1,
             },
-            // The epochs are used up, so switch to the next producer id. Ids are random, so the
-            // next id is as unlikely to be in use as any other.
+            // The epochs are used up, so switch to `id + 1`. Producer ids are assigned at random,
+            // so a collision is no more likely than with a new random id.
             false => ProducerEpoch {
                 id: (id + 1) & ID_MASK,
                 epoch: 0,

@@ -129,9 +129,8 @@ impl Partition<'_> {
     }
 
     /// Checks that a group's committed offset never moves backwards. After a commit is
-    /// acknowledged, brokers must neither report a lower offset nor accept a commit of a lower
-    /// offset. The exception is a commit with an unknown outcome, which may have arrived late and
-    /// lowered the offset.
+    /// acknowledged, brokers must neither report nor accept a lower offset. A drop is allowed only
+    /// if a commit with an unknown outcome could have arrived late and caused it.
     fn kept(&self, say: &mut impl FnMut(Rule, String)) {
         let highest = Highest::of(&self.commits);
         let set_back = |to: i64, until: Ms| {

@@ -53,9 +53,8 @@ impl World {
                     .is_some_and(|process| process.run_id == broker.run_id);
                 let known = node.disk.hard.storage_id == broker.storage_id
                     && (registered || !node.old_copy);
-                // Also skip a replica that has lost writes. Such a replica may stay in the ISR
-                // while it replicates the missing records again, provided that it does not become
-                // the leader.
+                // Also skip a replica that has lost writes. It may stay in the ISR while it fetches
+                // the missing records, as long as it does not become the leader.
                 if known && !node.has_lost_writes {
                     self.logs
                         .in_sync(*member, broker.storage_id, partition, &node.disk)?;
@@ -65,9 +64,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the batches that a leader committed are on enough disks (R1). Each lost volume
-    /// that the leader's image still lists lowers the required number of disks by one, because
-    /// `min_isr` exists to tolerate such losses.
+    /// Checks that a leader's committed batches are on enough disks (R1). The leader may still
+    /// count a lost volume if its image lists that volume. Each such volume lowers the required
+    /// number of disks by one, because `min_isr` exists to tolerate such losses.
     pub(crate) fn check_copies(
         &self,
         leader: BrokerId,

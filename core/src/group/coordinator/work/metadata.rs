@@ -16,8 +16,8 @@ use crate::ids::{TopicId, TopicName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The maximum number of deleted topics whose settings one coordinator keeps. The topics that were
-/// deleted first are dropped first.
+/// The maximum number of work queues whose settings one coordinator keeps after their topics are
+/// deleted. Beyond this limit, the settings of the earliest deleted topic are dropped first.
 const ORPHANS_MAX: usize = 1_000;
 
 impl Work {
@@ -25,8 +25,8 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
-    /// Returns the names of the topics whose dead letters the group `id.group` sends to the topic
-    /// `id.topic`.
+    /// Returns the names of the topics for which the group `id.group` uses `id.topic` as its
+    /// dead-letter topic.
     pub(super) fn dead_letters_of(&self, id: &QueueId) -> Vec<TopicName> {
         let Some(entry) = self.entry(id.topic) else {
             return vec![];
@@ -83,9 +83,8 @@ impl Work {
                     self.add_queues(&id, 0, positions);
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
-                // The topic is not in the image, so it has either been deleted or is too new for
-                // this broker's image. It cannot be too new, because the topic name in its settings
-                // was copied from an earlier image. The topic has therefore been deleted.
+                // The topic is not in the image, so it was deleted. It cannot merely be newer than
+                // the image, because `settings.topic_name` was copied from an earlier image.
                 let Some((recreated, _)) = settings
                     .topic_name
                     .as_ref()
