@@ -133,7 +133,7 @@ struct Target<'a> {
     owned: bool,
 }
 
-/// One run of the command.
+/// The state of one run of `pubsub restore`.
 struct Restore<'a> {
     args: &'a RestoreArgs,
     origin: Origin<'a>,
@@ -436,9 +436,9 @@ impl<'a> Restore<'a> {
                     if self.manifest.version == FORMAT_PLAIN {
                         state::commit_offsets(&admin, topic, group, republished).await?;
                     }
-                    // Apply the work queue settings only after the group's offsets are restored. If
-                    // the settings make the queue start at the latest offset, a group without
-                    // offsets would skip all restored records.
+                    // Apply the work queue settings only after the group's offsets are restored.
+                    // The settings may make a group without offsets start at the latest offset,
+                    // which would skip all restored records.
                     for settings in group.work.iter().filter(|work| work.topic == topic.name) {
                         admin.configure_group(name, settings).await?;
                     }
@@ -469,9 +469,9 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Creates a topic unless it already exists. The topic is created without the limits, such as
-/// retention, that would reject or immediately delete some of the restored records. Returns true if
-/// the topic already exists and has an owner, such as the Kubernetes operator.
+/// Creates a topic unless it already exists. Leaves out limits such as retention, because they
+/// could reject or immediately delete restored records. Returns true if the topic already exists
+/// and has an owner, such as the Kubernetes operator.
 async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
     match admin.topic(&topic.name).await {
         Ok(found) if found.partitions.len() == topic.logs.len() => {

@@ -114,9 +114,12 @@ pub(crate) fn cut_off() -> Context {
     }
 }
 
-/// Returns a tenancy for tests. It has the tenants `n` and `other`, the pending tenant `waiting`,
-/// and the tenant `cli`, which has no namespace. The namespaces `home` and `plain` are not tenants,
-/// but the operator reconciles their objects.
+/// Returns a test configuration of tenants and namespaces:
+/// - `n` and `other` are tenants.
+/// - `waiting` is a tenant that the brokers have not accepted yet.
+/// - `cli` is a tenant without a namespace.
+/// - `home` and `plain` are not tenants, but the operator reconciles the objects in these
+///   namespaces.
 pub(crate) fn tenancy() -> Tenancy {
     let tenants = [
         ("n", Some("n.")),
@@ -190,8 +193,8 @@ pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
     }
 }
 
-/// Returns the ownership claim of an object `me` in the operator's namespace, for a topic that no
-/// other object declares.
+/// Returns the input for deciding whether the object `me` may own its topic. The object is in the
+/// operator's namespace, and no other object declares the topic.
 pub(crate) fn claim_of(me: Owner) -> Claim {
     Claim {
         me,

@@ -1,6 +1,6 @@
-//! Caches the IP addresses to which other brokers' host names resolved. The cache is needed when a
-//! Helm release is uninstalled. The Kubernetes Service that provides the host names is deleted
-//! first, while the brokers still need to reach each other.
+//! Caches the IP addresses of other brokers. The cache is needed when a Helm release is
+//! uninstalled. The Kubernetes Service is then deleted first, so the brokers' host names stop
+//! resolving while the brokers still need to reach each other.
 
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;

@@ -32,8 +32,8 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 /// How long the group's coordinator may be unavailable before the worker gets an error.
 const COORDINATOR_WAIT: Duration = Duration::from_secs(4);
 
-/// The pause before the broker tries again to take jobs for a worker, after the records of the
-/// previous jobs could not be read.
+/// The pause before the broker takes jobs for a worker again, if it could not read the previous
+/// jobs' records.
 const UNREAD_PAUSE: Duration = Duration::from_millis(200);
 
 /// The interval, in milliseconds, at which an authenticated worker's grants are checked again while

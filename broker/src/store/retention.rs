@@ -1,10 +1,9 @@
 //! Finds the part of a log that exceeds its topic's size or age limit.
 //!
 //! The catalog describes a log as a list of extents, which are ranges of consecutive batches in one
-//! segment. Most extents are either deleted or retained as a whole, which is decided from the
-//! catalog alone. Only the extent that contains the boundary between deleted and retained batches
-//! is read from its segment. Within that extent, record data is read only for the batches that will
-//! be deleted.
+//! segment. For most extents, the catalog alone shows whether to delete or retain the whole extent.
+//! A scan reads only one extent from its segment: the extent in which the deleted batches end. In
+//! that extent, it reads the record data of only the batches to delete.
 
 use super::catalog::{self, Extent};
 use super::error::StoreError;
@@ -18,9 +17,9 @@ use rusqlite::Connection;
 /// Maximum number of extents and batches that one scan evaluates. The next scan continues after
 /// them.
 const STEPS_MAX: usize = 100_000;
-/// Retention does not split an extent whose size or time span is at most `1 / SLACK_FRACTION` of
-/// the retention limit. Such an extent is deleted once all of its batches have expired, so its
-/// oldest batches are deleted slightly late.
+/// Retention deletes a small extent (range of batches) only as a whole, so the extent's oldest
+/// batches are deleted slightly late. An extent is small if its size or time span is at most
+/// `1 / SLACK_FRACTION` of the retention limit.
 pub(crate) const SLACK_FRACTION: i64 = 100;
 
 /// A topic's retention limits for each partition.
@@ -31,8 +30,8 @@ pub(crate) struct Kept {
     /// Batches are retained if their newest record is not older than this time, in milliseconds
     /// since 1970.
     pub(crate) since_ms: Option<i64>,
-    /// How much longer a batch may be retained so that its extent need not be split, in
-    /// milliseconds.
+    /// How much longer a batch may be retained, in milliseconds, so that its extent (range of
+    /// batches) can be deleted as a whole.
     pub(crate) slack_ms: i64,
 }
 
@@ -41,9 +40,9 @@ pub(crate) struct Kept {
 pub(crate) struct Expired {
     /// The new log start, if it is later than the current one.
     pub(crate) to: Option<Offset>,
-    /// The timestamp that determines when the age limit next deletes records, in milliseconds since
-    /// the Unix epoch. It is taken from the first retained batch or extent. `None` if no record is
-    /// retained, or if the scan stopped after `STEPS_MAX` steps.
+    /// The timestamp from which the next deletion by age is calculated, in milliseconds since the
+    /// Unix epoch. It comes from the first retained batch or extent (range of batches). `None` if
+    /// no record is retained, or if the scan stopped after `STEPS_MAX` steps.
     pub(crate) oldest_ms: Option<i64>,
 }
 
@@ -186,8 +185,8 @@ pub(super) fn expired(
             .range(..head_first(log))
             .map(|stored| stored.row.bytes)
             .sum();
-        // `extent_bytes` was read from the replica's database row. Corruption could have reverted
-        // that row to an older version with a larger size, which would still have a valid checksum.
+        // `extent_bytes` comes from the replica's database row. Corruption could have reverted that
+        // row to an older version with a larger size, and the row's checksum would not reveal this.
         // So use at most the size that is known in memory.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,

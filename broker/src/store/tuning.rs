@@ -41,15 +41,15 @@ impl Tuning {
         self.segment_bytes / 16
     }
 
-    /// Free space that background work leaves for commits.
+    /// Returns the free disk space, in bytes, that background rewrites must leave for new writes.
     pub(super) fn spare_bytes(self) -> u64 {
         self.segment_bytes / 4
     }
 
-    /// Returns whether the `bytes` that a commit writes to one topic go directly into a segment
-    /// instead of the head. A direct write needs five more syncs, so the threshold is higher on
-    /// slow disks. The threshold also grows with `partitions`, because a direct write changes a
-    /// catalog page for each partition.
+    /// Returns whether `bytes` of new batches for one topic go directly into a segment instead of
+    /// the head. A direct write needs five extra syncs, so the size threshold is higher on slow
+    /// disks. The threshold also grows with `partitions`, because a direct write changes a catalog
+    /// page for each partition.
     pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
         let least = self.segment_bytes / 256;
         let slowness = u64::try_from(sync.as_micros() / 400)
@@ -58,9 +58,9 @@ impl Tuning {
         bytes >= least * slowness && bytes >= least / 8 * partitions
     }
 
-    /// Returns the interval of a background task, adjusted for the segment size. Tests can make
-    /// segments smaller than the default, and `interval` then shrinks by the same factor, to no
-    /// less than 50 milliseconds.
+    /// Scales the interval of a background task to the segment size. If a test makes segments
+    /// smaller than the default, `interval` shrinks by the same factor. The result is at least 50
+    /// milliseconds.
     pub(super) fn scaled(self, interval: Duration) -> Duration {
         let ratio = u32::try_from(SEGMENT_BYTES / self.segment_bytes).unwrap_or(u32::MAX);
         (interval / ratio).max(Duration::from_millis(50))

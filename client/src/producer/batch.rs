@@ -134,7 +134,8 @@ impl BatchProducer {
     /// Dropping the future does not stop the delivery.
     pub async fn close(self) {
         drop(self.inbox);
-        // The task exits by itself. If it panicked, the tickets report an error.
+        // The task exits by itself once `inbox` is dropped. Ignore a panic of the task, because
+        // each record's `Ticket` then reports an error.
         let _ = self.task.await;
     }
 }
@@ -152,8 +153,8 @@ struct Collector {
     in_flight: JoinSet<(LaneId, bool)>,
     halted: bool,
     /// The partition to which an idempotent producer currently assigns records without a key. The
-    /// producer switches to another partition when it sends a batch to the current partition, or
-    /// finds that the current partition already has a batch in flight.
+    /// producer chooses again after it sends a batch to this partition, or if this partition
+    /// already has a batch in flight.
     keyless: LaneId,
     /// The records that cannot be assigned to a partition until the topic's partition count is
     /// known, in arrival order.
@@ -350,8 +351,8 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
     let mut count = 0;
     for item in waiting.iter().take(records_max.max(1)) {
         bytes += item.record.bytes();
-        // End the batch where the record format changes. Brokers do not store records that were
-        // copied from Kafka in the same batch as other records.
+        // End the batch where the record format changes. Records copied from Kafka need their own
+        // batch, because brokers do not store them together with other records.
         let is_same_kind = item.record.has_kafka_form() == waiting[0].record.has_kafka_form();
         // A large record is sent alone, because together with others it could exceed the maximum
         // batch size.
@@ -373,7 +374,8 @@ async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bo
     {
         Ok(deliveries) => {
             for (item, delivery) in batch.into_iter().zip(deliveries) {
-                // The caller may have dropped the ticket because it does not need the result.
+                // Ignore a send error. It only means that the caller dropped its `Ticket` because
+                // it does not need the result.
                 let _ = item.outcome.send(Ok(delivery));
             }
             true
@@ -387,7 +389,7 @@ async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bo
 
 fn fail(items: impl IntoIterator<Item = Item>, error: &PublishError) {
     for item in items {
-        // The caller may have dropped the ticket.
+        // Ignore a send error. It only means that the caller dropped its `Ticket`.
         let _ = item.outcome.send(Err(error.clone()));
     }
 }

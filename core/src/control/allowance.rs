@@ -9,8 +9,9 @@ use crate::health::assessment::Assessment;
 use crate::health::{ALLOWANCE_MS_MAX, ALLOWANCE_STEP_MS};
 use crate::rules::Weakening;
 
-/// The maximum extra time that is added to timeouts because of failed election attempts alone, in
-/// milliseconds. The limit is low because an attempt may fail for reasons other than slowness.
+/// Timeouts grow with the longest recent delay. Failed election attempts raise that delay to at
+/// most this many milliseconds. The limit is low because an attempt may fail for reasons other than
+/// slowness.
 const BACKOFF_MS_MAX: Mono = 400;
 /// How long timeouts stay extended after this broker has observed a delay, in milliseconds.
 const REMEMBERED_MS: Mono = 15_000;
@@ -34,8 +35,8 @@ impl Control {
         }
         self.allow_for(now, took_ms);
 
-        // Restart the election timers. They measure the wait for responses, but this broker could
-        // not send its messages until the write had completed.
+        // Restart the election timers. They should measure only the wait for responses, and this
+        // broker could not send its requests until the write had completed.
         let wait = self.election_wait();
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),

@@ -1,5 +1,6 @@
-//! A broker's attempt to become the controller. It has three phases: the broker probes the other
-//! voters, claims a new epoch, and wins once enough voters grant the claim.
+//! A broker's attempt to become the controller. First, the broker probes the other voters to learn
+//! whether they still have a controller. Then it claims a new epoch by requesting their votes. It
+//! wins once enough voters have voted for it.
 
 use super::Event;
 use super::image::Image;
@@ -58,8 +59,8 @@ impl Control {
             None => self.all_found(&rivals, &answers) && self.bootstrap_obstacle(now).is_none(),
         };
         if !goes {
-            // A broker that may create a new cluster retries the probe after only a short wait. The
-            // cluster then forms soon after the last of its initial voters has started.
+            // Retry the election soon if this broker may create a new cluster. The cluster then
+            // forms shortly after the last of its initial voters has started.
             let wait = if self.may_found() {
                 let joined = answers.values().any(|answer| answer.in_cluster);
                 let least = if joined {
@@ -91,7 +92,9 @@ impl Control {
         }
     }
 
-    /// Returns whether a majority of the voters have no contact with a controller.
+    /// Returns whether this broker may request votes. A majority of the voters must have no contact
+    /// with a controller. After a restart, the broker also waits a limited time for all voters to
+    /// respond.
     fn pre_vote(&mut self, now: Mono, image: &Image, answers: &BTreeMap<BrokerId, Answer>) -> bool {
         let voters = answers
             .iter()
@@ -115,9 +118,9 @@ impl Control {
     /// Returns whether an election should wait for responses from all voters instead of only a
     /// majority.
     ///
-    /// It should until this process has registered, because the whole cluster may have restarted.
-    /// After such a restart, one voter may be running on an old volume snapshot without being
-    /// detected. A majority that includes this voter may then lack the newest image.
+    /// It should until this process has registered with a controller, because until then the whole
+    /// cluster may have just restarted. One voter may then be running, undetected, on an old
+    /// snapshot of its volume. A majority that includes this voter may lack the newest image.
     fn awaits_all_voters(&self) -> bool {
         self.registered_as.is_none() && !self.config.rules.without(Weakening::NoWaitForVoters)
     }
@@ -278,8 +281,8 @@ impl Control {
             && self.election.began.is_some()
             && self.probe_lacked_responses()
         {
-            // This voter's response arrived after the last probe had ended, so allow more time for
-            // the next probe.
+            // Before it requests votes, a candidate probes the other voters. This voter responded
+            // only after the last probe had ended, so allow more time for the next probe.
             self.back_off(now);
         }
     }
@@ -301,8 +304,9 @@ impl Control {
         if stale && self.config.rules.without(Weakening::ObeyStaleCoordinator) {
             self.follow(now, from, epoch);
         } else if !stale && matches!(self.election.role, Role::Probing(_) | Role::Yielding { .. }) {
-            // A COORDINATOR message is only a hint, so it just postpones this broker's campaign.
-            // Only HEARTBEAT and ACCEPT renew the controller's lease.
+            // A COORDINATOR message announces an election's winner, but is only a hint. It just
+            // postpones this broker's own candidacy. Only HEARTBEAT and ACCEPT renew the
+            // controller's lease, the period in which this voter supports no other candidate.
             let wait = self.election_wait();
             self.withdraw(now, wait);
         }
@@ -468,9 +472,9 @@ impl Control {
         self.try_win(now);
     }
 
-    /// Makes this broker the controller if it has the votes of a majority of the voters that are
-    /// listed in the newest image. To create a new cluster, it needs the votes of all initial
-    /// voters.
+    /// Makes this broker the controller if a majority of the voters have voted for it. The list of
+    /// voters comes from the newest image. To create a new cluster, the broker needs the votes of
+    /// all initial voters.
     pub(super) fn try_win(&mut self, now: Mono) {
         let Role::Claiming(claim) = &self.election.role else {
             return;

@@ -4,9 +4,9 @@ use crate::Mono;
 use crate::ids::{Offset, TopicPartition};
 use std::collections::BTreeMap;
 
-/// How long a starting broker stays not ready while its lagging replicas make no progress, in
-/// milliseconds. A broker that cannot catch up, for example because of a corrupt file, must become
-/// ready eventually, because other brokers may need its data.
+/// How long a starting broker keeps reporting "not ready" without any progress of its lagging
+/// replicas, in milliseconds. A broker may be unable to catch up, for example because of a corrupt
+/// file. It must still become ready eventually, because other brokers may need its data.
 const STALL_MS_MAX: Mono = 600_000;
 
 /// Tracks whether a newly started broker's out-of-sync replicas are still making progress.

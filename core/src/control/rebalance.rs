@@ -32,8 +32,8 @@ use crate::ids::{TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of partitions that are copied concurrently, including moves outside the
-/// rebalance. Each move copies a whole log.
+/// A rebalance starts copying a partition only while fewer than this many are being copied. Copies
+/// that the rebalance did not start count too. Each copy transfers a whole log.
 pub const MOVES_MAX: usize = 8;
 /// The maximum number of partitions that a rebalance changes in one commit. This limit is higher
 /// than `MOVES_MAX`, the limit for concurrent copies, because most changes only select a different
@@ -51,7 +51,8 @@ pub enum BalanceMode {
     Off,
     /// Start a rebalance whenever the set of brokers changes.
     On,
-    /// Behave like `On` if the cluster was created with the mode `Auto`, and like `Off` otherwise.
+    /// Behave like `On` if this setting was already `Auto` when the cluster was created, and like
+    /// `Off` otherwise.
     Auto,
 }
 

@@ -26,8 +26,8 @@ const ROW_WEIGHT: usize = 384;
 const SWEEP_MS: u64 = 1_000;
 
 // Check at compile time that all receipts of a broker fit in one replication request. Compaction
-// can replace any number of batches with one gap batch, and that batch is replicated together with
-// the receipts of all the batches that it replaced.
+// can replace any number of batches with one placeholder, a gap batch. The gap batch is then
+// replicated with the receipts of all those batches.
 const _: () = assert!(
     DEDUP_BYTES_MAX / RECEIPT_WEIGHT * codec::RECEIPT_BYTES + 4 * REPLICATE_ITEM_BYTES
         <= REPLICATE_BODY_BYTES_MAX,
@@ -206,8 +206,8 @@ impl Table {
         }
     }
 
-    /// Iterates over the ids of the receipt rows that belong to the batches of `partition` that
-    /// start within `offsets`.
+    /// Iterates over the ids of a partition's receipt rows. Includes only the rows whose batch
+    /// starts within `offsets`.
     fn within(
         &self,
         partition: TopicPartition,
@@ -232,8 +232,9 @@ impl Table {
         batch.clone().with_receipts(&live.collect::<Vec<_>>())
     }
 
-    /// Iterates over the unexpired receipts of an idempotency key. `pieces` selects parts of the
-    /// original request, each identified by the index of its first record.
+    /// Iterates over the unexpired receipts of an idempotency key. A request may be split into
+    /// several batches, called pieces. A piece is identified by the index of its first record in
+    /// the request. Only the receipts of the pieces in `pieces` are returned.
     fn of_key(
         &self,
         now: Mono,
@@ -258,8 +259,8 @@ pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
     batch.receipts().first()?.list.first()
 }
 
-/// Returns the idempotency key receipts for the batch `placed`. The leader built that batch by
-/// merging the publishers' batches in `parts` and assigning offsets.
+/// Returns the idempotency key receipts for `placed`. The leader built `placed` by merging the
+/// publishers' batches, `parts`, and assigning offsets.
 pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) -> Vec<Receipts> {
     // Group the receipts into rows, one for each combination of topic and deduplication window.
     let mut lists = BTreeMap::<(TopicId, u32), Vec<Receipt>>::new();
@@ -287,9 +288,9 @@ pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) 
 }
 
 impl Replicas {
-    /// Looks up an idempotency key in all partitions for which this broker is in sync. Returns the
-    /// fingerprint and partition layout of the request that used the key. Replicas that are out of
-    /// sync are ignored, because they may hold records that will be truncated.
+    /// Looks up an idempotency key in this broker's in-sync replicas. Returns the fingerprint (a
+    /// hash) of the request that used the key, and how that request was partitioned. Out-of-sync
+    /// replicas are ignored, because they may hold records that will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
         let is_in_sync = |row: &Row| {
             let entry = self.entry(row.partition);
@@ -309,9 +310,9 @@ impl Replicas {
         }
     }
 
-    /// Checks whether one partition's part of a publish with an idempotency key is new or a
-    /// duplicate. The records are rejected if the key was already used for a different request, or
-    /// for the same request with a different partitioning.
+    /// A publish with an idempotency key may span several partitions. Checks whether its records
+    /// for `partition` are new or a duplicate. Rejects them if the key was already used for a
+    /// different request, or for the same request with a different partitioning.
     pub(super) fn check_claim(&self, partition: TopicPartition, claim: &Receipt) -> Verdict {
         let mut same_piece = self
             .receipts
@@ -351,8 +352,8 @@ mod tests {
         TopicId(Uuid::from_u128(number))
     }
 
-    /// Adds a row of a thousand receipts, whose idempotency key is `base_offset` as text. Returns
-    /// the key's hash.
+    /// Adds a row of a thousand receipts that share one idempotency key, and returns the key's
+    /// hash. The key is `base_offset` as text.
     fn enter(table: &mut Table, topic: TopicId, base_offset: Offset) -> KeyHash {
         let key = KeyHash::new(topic, None, &base_offset.to_string());
         let used = KeyUse {

@@ -1,13 +1,15 @@
 //! Handles an object that is being deleted, and decides what happens to its topic.
 //!
-//! An object has a finalizer only while its deletion policy requires an action. The finalizer is
-//! removed once the topic is gone or does not belong to this object. It is also removed when the
-//! topic cannot be deleted any more: immediately if the cluster itself is gone, or after a deadline
-//! if its brokers do not respond. A topic therefore never blocks the deletion of a namespace
-//! forever.
+//! An object has a finalizer only while its deletion policy may require deleting the topic. The
+//! finalizer is removed:
+//! - once the topic is gone or does not belong to this object;
+//! - immediately if the cluster itself is gone;
+//! - after a deadline if the brokers do not respond.
 //!
-//! Regardless of the policy, a topic is not deleted while another object that may inherit its
-//! records also declares it, or if the CRD itself is deleted.
+//! An unavailable cluster therefore never blocks the deletion of a namespace forever.
+//!
+//! Regardless of the policy, the topic is kept in two cases: another object declares the topic and
+//! may take it over, or the CRD itself is deleted.
 
 use super::{Again, Found, Pass};
 use crate::crd::{DeletionPolicy, Topic};
@@ -29,11 +31,11 @@ pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     }
 }
 
-/// Returns whether a `Topic` object has ever had a topic on the brokers, and has a deletion policy
-/// that deletes the topic with the object.
+/// Returns whether deleting this object may require deleting a topic. That is so if the object has
+/// ever had a topic on the brokers, and its deletion policy deletes topics.
 ///
-/// An object that never had a topic leaves nothing to delete, so it needs no finalizer while the
-/// brokers do not respond. A finalizer would then only delay the object's deletion.
+/// An object that never had a topic needs no finalizer while the brokers do not respond. The
+/// finalizer would only delay the object's deletion.
 pub(super) fn may_leave_a_topic(topic: &Topic) -> bool {
     topic.had_topic() && needs_finalizer(topic.spec.deletion_policy)
 }
@@ -67,7 +69,8 @@ impl Ownership {
 }
 
 impl Pass<'_> {
-    /// Deletes the topic according to the policy. Returns `None` once the finalizer is removed.
+    /// Deletes or keeps the topic according to the object's deletion policy. Returns `None` once
+    /// the object's finalizer is removed.
     pub(super) async fn depart(&mut self) -> Result<Option<Found>, kube::Error> {
         if !self.has_finalizer() {
             return Ok(None);
@@ -168,9 +171,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Assigns the topic's dead-letter topic to this object's namespace, if the dead-letter topic
-    /// has no owner. An unowned dead-letter topic belongs to the namespace of its source topic, and
-    /// that information would be lost once the source topic is deleted.
+    /// If the topic's dead-letter topic has no owner, assigns it to this object's namespace. An
+    /// unowned dead-letter topic belongs to the namespace of its source topic. That namespace could
+    /// not be determined once the source topic is deleted.
     async fn keep_dead_letters(&self) -> Result<(), CallError> {
         let owner = self.me.left_behind(&self.context.config.place.namespace);
         if owner.is_none() || self.name.ends_with(DEAD_LETTERS) {
@@ -379,8 +382,8 @@ mod tests {
             let context = Context { kube, ..cut_off() };
             let mut leaving = going(object("t", 1));
             leaving.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
-            // The job names `heir` as the next owner of the topic. This simulates a watch cache
-            // that may be out of date, so the pass must check with the API server.
+            // `Job::heir` names the object that would take over the topic. It comes from a watch
+            // cache that may be stale, so the pass must confirm it with the API server.
             let known = Job {
                 heir: Owner::of(&object("heir", 1)),
                 ..job(leaving)
@@ -411,9 +414,9 @@ mod tests {
             (observed(None), Ownership::Missing),
             (blind(observed(None)), Ownership::Unsure),
             (blind(owned(None)), Ownership::Unsure),
-            // Even without a controller, a topic that appears to belong to the object counts as
-            // `Ours`. That is safe, because the controller checks the owner again before it deletes
-            // the topic.
+            // The responding broker knows of no controller, so its response may be stale. A topic
+            // that appears to belong to the object still counts as `Ours`. That is safe, because
+            // the controller checks the owner again before it deletes the topic.
             (blind(owned(Some(&mine))), Ownership::Ours),
         ] {
             assert_eq!(Ownership::of(&seen, &mine.uid), standing, "{seen:?}");

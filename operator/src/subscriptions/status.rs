@@ -18,7 +18,8 @@ pub(super) struct Group {
     pub(super) prefix: String,
 }
 
-/// The minimum interval between status writes that only update an object's counts.
+/// The minimum interval between status writes that change only counters, such as the number of
+/// unfinished records.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
 /// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
 /// time is this old.
@@ -29,9 +30,9 @@ const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 pub(super) enum Outcome {
     /// The settings are applied, and the group's workers can take records.
     Taking(Progress),
-    /// The settings are applied, but the group's workers get no records, because other members of
-    /// the group poll the topic in order. A group cannot consume a topic by polling and as a work
-    /// queue at the same time.
+    /// The settings are applied, but the group's workers get no records, because other members
+    /// already read the topic as a consumer group. A group cannot use a topic in both ways at the
+    /// same time.
     Polled(Progress),
     /// Manual intervention is needed. Holds a reason and a message.
     Refused(&'static str, String),
@@ -62,7 +63,8 @@ pub(super) struct Progress {
     pub(super) waiting_workers: u64,
     /// The number of records that the group's filter skipped.
     pub(super) filtered: u64,
-    /// The number of dead letters that this group skipped because they had failed in another group.
+    /// The number of dead letters that this group skipped because they came from another group's
+    /// failed jobs.
     pub(super) skipped_dead_letters: u64,
 }
 
@@ -125,8 +127,8 @@ pub(super) fn status(
                 .then(|| count(at.skipped_dead_letters)),
             ..SubscriptionStatus::default()
         },
-        // Drop the counts, because a refused object does not consume anything: for example, its
-        // group belongs to another object, or its topic is gone. Keep the group's name, because the
+        // An object is refused if, for example, its topic is gone or its group belongs to another
+        // object. It then consumes nothing, so drop the counts. Keep the group's name, because the
         // brokers store the consumers' progress under that name.
         Outcome::Refused(..) => SubscriptionStatus {
             group: before.group.clone(),
@@ -153,9 +155,9 @@ fn count(records: u64) -> i64 {
     i64::try_from(records).unwrap_or(i64::MAX)
 }
 
-/// Returns whether the object's existing status can be kept although this pass could not observe
+/// Returns whether the object's existing status can be kept although this pass got no response from
 /// the brokers. The status must describe the object's current generation, and the last observation
-/// must be more recent than `age_max`.
+/// must be less than `age_max` old.
 pub(super) fn still_holds(
     object: &Subscription,
     outcome: &Outcome,

@@ -234,10 +234,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     )
     .await;
     latencies(&quiet, SETTLE).await?;
-    // The results have one list for each protocol that the noisy tenant uses, with one entry per
-    // round. Each entry has four numbers: the growth factor of the quiet tenant's HTTP latency, the
-    // same factor for its Kafka latency, the rate that the noisy tenant offered, and the rate that
-    // the brokers stored.
+    // `results[i]` has one entry per round for noise over `PROTOCOLS[i]`. An entry holds two
+    // latency ratios and two rates. The ratios compare the quiet tenant's p99 with and without
+    // noise, over HTTP and over Kafka. The rates are the noisy tenant's offered and stored rates,
+    // as multiples of its quota.
     let mut results = [Vec::new(), Vec::new()];
     for round in 1..=rounds {
         let alone = latencies(&quiet, ALONE).await?;

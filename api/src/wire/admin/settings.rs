@@ -241,9 +241,9 @@ impl TopicCreation {
     }
 }
 
-/// Implements serde's traits with the functions that `remote = "Self"` derives, but accepts only
-/// objects. The derived code would also accept an array, and assign its elements to the fields in
-/// order.
+/// Implements `Serialize` and `Deserialize` for a type that has `#[serde(remote = "Self")]`. The
+/// implementations call the derived functions, but deserialization accepts only an object. The
+/// derived code alone would also accept an array, and assign its elements to the fields in order.
 macro_rules! serialize_as_object {
     ($name:ident) => {
         impl Serialize for $name {

@@ -1,5 +1,5 @@
-//! `/session`, which reports the caller's identity. Browsers get a cookie here, because their event
-//! streams can't send headers.
+//! `/session`, which reports the caller's identity. It also gives browsers a session cookie,
+//! because a browser's `EventSource` cannot send an `Authorization` header.
 
 use crate::auth::{Denied, Principal};
 use crate::http::serve::Call;

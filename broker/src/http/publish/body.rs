@@ -128,9 +128,9 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
 
-/// Parses a body according to its media type. Records are checked against the topic's record size
-/// limit or the default limit, whichever is higher. If the topic's limit is the lower one, the
-/// caller must enforce it with [`Body::check_sizes`].
+/// Parses a body according to its media type. Checks each record against the higher of two size
+/// limits: the topic's and the default. If the topic's limit is lower, the caller must enforce it
+/// with [`Body::check_sizes`].
 ///
 /// # Errors
 /// 415 for an unsupported media type, 422 for an invalid body or header, or 413 for a record that

@@ -6,14 +6,14 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 
-/// The number of bytes to read at a time.
+/// The number of bytes to read from the internal delay topic at a time.
 pub(crate) const READ_BYTES: usize = 1 << 20;
 /// Two requested records are fetched with a single read if their offsets differ by at most this
 /// much.
 const HOLE_MAX: u64 = 16;
 
-/// Returns the delayed publishes that are stored at `offsets` in a partition of the internal delay
-/// topic, in the order of `offsets`. Returns `None` if any of them can't be read now.
+/// Reads the delayed publishes at `offsets` from a partition of the internal delay topic. Returns
+/// them in the order of `offsets`, or `None` if any of them can't be read now.
 pub(crate) async fn read(
     broker: &Broker,
     partition: TopicPartition,

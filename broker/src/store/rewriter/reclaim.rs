@@ -47,11 +47,11 @@ impl Reclaim {
         self.source.is_none()
     }
 
-    /// Performs a limited amount of cleanup: removes extents of deleted batches from the catalog,
-    /// and deletes empty segments. Returns whether any extent or segment was removed.
+    /// Performs a limited amount of cleanup: removes the catalog entries (extents) of deleted
+    /// batches, and deletes empty segments. Returns whether any extent or segment was removed.
     ///
-    /// Also chooses a segment to rewrite. A segment of which at least half has been deleted becomes
-    /// eligible when nothing more has been deleted from it for the duration `settled`.
+    /// Also chooses a segment to rewrite. A segment that is at least half deleted becomes eligible
+    /// once it has had no further deletions for the duration `settled`.
     pub(super) fn delete(
         &mut self,
         rewriter: &mut Rewriter,
@@ -141,9 +141,9 @@ impl Reclaim {
         if let Err(error) = &copied {
             rewriter.shared.corruption.note(error);
         }
-        // If the source is the file migrated from a release without segments, clear it after every
-        // step, so that the next source is chosen afresh. Rewriting that file takes hours, and
-        // other segments must not wait that long.
+        // Releases without segments stored all batches in one file, `MIGRATED`. Rewriting that file
+        // takes hours, and other segments must not wait that long. So if it is the source, choose
+        // the source again after every step.
         if !matches!(copied, Ok(Progress::Some)) || source.id == MIGRATED {
             self.source = None;
         }
@@ -162,9 +162,9 @@ impl Reclaim {
         source: Entry,
     ) -> Result<Progress, StoreError> {
         let step_bytes = rewriter.shared.tuning.step_bytes();
-        // The file migrated from a release without segments may fill most of the volume. If there
-        // is no space for a full copy, punch holes in the file to free the space of batches that
-        // were already copied or deleted.
+        // Releases without segments stored all batches in one file, `MIGRATED`, which may fill most
+        // of the volume. If there is no space for a full copy, punch holes in the file. That frees
+        // the space of the batches that were already copied or deleted.
         if source.id == MIGRATED
             && !rewriter.has_space(
                 source
@@ -254,8 +254,8 @@ impl Rewriter {
             // checksum, and could no longer be detected.
             rewrite.rows.push(match row.open(partition, sealer) {
                 Ok(batch) if sealer.is_stale(row.seal) => Row::new(partition, &batch, sealer),
-                // Recompute the producer timestamp, because a file migrated from a release without
-                // segments does not store it.
+                // Recompute the producer timestamp. The row may come from a release without
+                // segments, and those releases did not store it.
                 Ok(batch) => Row {
                     producer_ts: batch.max_producer_timestamp_ms(),
                     ..row
@@ -331,8 +331,9 @@ impl Rewriter {
         })
     }
 
-    /// Removes some of the extents that lie entirely below the start of their log. An extent that
-    /// contains the log start is shortened instead. Returns whether more such extents may remain.
+    /// Removes some of the extents (ranges of batches) that lie entirely below their log's start.
+    /// An extent that contains the log start is shortened instead. Returns whether more such
+    /// extents may remain.
     fn remove_trimmed(&mut self) -> Result<bool, StoreError> {
         let mut waiting = self
             .turns
@@ -352,8 +353,9 @@ impl Rewriter {
             rewrite.old = catalog::extents(&self.sql, part.id, 0..part.log_start, budget)?;
             budget -= rewrite.old.len();
             let mut is_finished = budget > 0;
-            // The batch that contains the log start is kept whole. If it is unreadable, its whole
-            // extent is kept.
+            // The last extent (range of batches) may contain the log start. Shorten it so that it
+            // begins with the batch that contains the log start. If that fails, keep the whole
+            // extent.
             if let Some(last) = rewrite.old.pop_if(|last| last.end > part.log_start)
                 && let Ok(Some((rest, reaches_start))) =
                     self.narrow(partition, &last, part.log_start)

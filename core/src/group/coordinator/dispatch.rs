@@ -222,9 +222,8 @@ impl Groups {
     /// Commits or discards the offsets that a transaction has left pending in a group, according to
     /// the transaction's marker.
     ///
-    /// For each offset, the log record that commits it precedes the record that deletes the pending
-    /// offset. If only some of these records reach the log, applying the marker again therefore
-    /// completes the change.
+    /// Each offset is logged as committed before its pending entry is deleted. So if only part of
+    /// the change reaches the log, applying the marker again completes it.
     fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) {
         for ended in self.pending.take_ended(group, marker) {
             let Position(_, topic, partition) = ended.position;
@@ -425,8 +424,9 @@ impl Groups {
         id: LedgerId,
         operation: redrive::Operation,
     ) -> Result<redrive::Outcome, GroupError> {
-        // Reject a redrive whose group or topics were just deleted. The cleanup for the deletion
-        // has already run, so the redrive's records would stay in the coordinator's log forever.
+        // Reject a redrive whose group or topics were just deleted. The deletion's cleanup has
+        // already run, so nothing would ever remove this redrive's state from the coordinator's
+        // log.
         if let redrive::Operation::Begin(plan) = &operation {
             if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
                 return Err(GroupError::Unavailable);

@@ -17,15 +17,15 @@ use crate::ids::GroupId;
 pub(super) struct Round {
     pub(super) records: Vec<Record>,
     pub(super) replies: Vec<HeldReply>,
-    /// Jobs to copy to the dead-letter topic after this round is committed. By then the log marks
+    /// Jobs to copy to the dead-letter topic once `records` are committed. By then the log marks
     /// these jobs as permanently failed, so they cannot be delivered to a worker again.
     pub(super) dead_letters: Vec<DeadLetter>,
-    /// The transactions whose decision to commit or abort is among this round's records.
+    /// The transactions whose decision to commit or abort is in `records`.
     pub(super) endings: Vec<Ending>,
-    /// Abandoned groups that this round's records delete.
+    /// The abandoned groups that are deleted by the log records in `records`.
     pub(super) expired: Vec<GroupId>,
-    /// Whether the round appends records to the log. If false, the round only confirms that this
-    /// broker is still the leader.
+    /// Whether this round (batch of coordinator work) appends records to the log. If false, it only
+    /// confirms that this broker is still the leader.
     pub(super) appends: bool,
 }
 
@@ -60,8 +60,8 @@ impl Round {
 pub(super) struct HeldReply {
     pub(super) ticket: Ticket,
     pub(super) result: Result<GroupReply, GroupError>,
-    /// Whether the request changed any state. If it did and the round fails, the client is told
-    /// that the outcome of the request is unknown.
+    /// Whether the request changed any state. If it did and the commit of its round (batch of
+    /// changes) fails, the response reports that the outcome is unknown.
     pub(super) changes: bool,
 }
 

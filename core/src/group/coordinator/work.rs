@@ -66,14 +66,15 @@ pub(super) struct Work {
     changed: BTreeSet<(QueueId, u32)>,
     /// The number of waiting workers in all topics.
     takers: usize,
-    /// Whether the queues held too many records in memory at the last check.
+    /// Whether the work queues together exceeded their memory limit, `WORK_WEIGHT_MAX`, at the last
+    /// check.
     is_memory_full: bool,
     /// The number of the most recent job delivery. Delivery numbers make receipts unique. All
     /// queues share this counter, so that deleting a queue cannot reset it and cause a number to be
     /// reused.
     deliveries: u64,
-    /// Counts how often any topic has restarted the scan of its partitions for jobs. Each new scan
-    /// takes its number from this counter.
+    /// The number of the most recent scan for jobs, in any topic. A topic takes the next number
+    /// whenever it restarts its scan, so that results of its earlier scans can be ignored.
     scans: u64,
     /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
@@ -183,7 +184,8 @@ impl Work {
             return;
         };
 
-        // Apply the deadlines first, so that the retries that are due can be delivered below.
+        // Update which jobs are ready before delivering any: first the new jobs, then the retries
+        // that are due.
         topic.settle(&mut self.scans);
         for (partition, queue) in &mut topic.queues {
             if queue.pass_time(now, &topic.settings) {
@@ -312,9 +314,9 @@ impl Work {
             return Err(GroupError::Unavailable);
         }
 
-        // Storing settings creates a work queue. If the group is a consumer group, reject a request
-        // that only sets `paused: false`, so that the request does not turn the group into a work
-        // queue. Pausing a consumer group is rejected too.
+        // If the group is a consumer group, reject a request to pause it. Also reject a request
+        // that only sets `paused: false`, because storing any setting would turn the group into a
+        // work queue.
         let resume = SettingsChange {
             paused: Some(false),
             ..SettingsChange::default()
@@ -341,9 +343,11 @@ impl Work {
         Ok(())
     }
 
-    /// Returns whether the group reads the topic as a consumer group. It does if it has active
-    /// consumers or pending offsets in the topic. It also does if consumers have committed offsets
-    /// in the topic and the group has never used the topic as a work queue.
+    /// Returns whether the group reads the topic as a consumer group. That is so in either case:
+    /// - The group has active consumers in the topic, or offsets that an open transaction has left
+    ///   pending.
+    /// - Consumers have committed offsets in the topic, and the group has never used the topic as a
+    ///   work queue.
     fn is_consumer_group(
         &self,
         id: &QueueId,
@@ -384,8 +388,9 @@ impl Work {
         }
     }
 
-    /// Checks that a group may read a topic as a consumer group. Fails if the group has waiting
-    /// workers or open jobs in the topic, or if the group's work queue for the topic is paused.
+    /// Checks that a group may read a topic as a consumer group. Fails if the group's work queue
+    /// for the topic is paused, has waiting workers, or has jobs that were delivered but not
+    /// finished.
     pub(super) fn admit_consumer(&self, group: &GroupId, topic: TopicId) -> Result<(), GroupError> {
         let Some(topic) = self.topics.get(&QueueId::new(group, topic)) else {
             return Ok(());
@@ -399,8 +404,8 @@ impl Work {
         Ok(())
     }
 
-    /// Drops a partition's queue, because the group now commits offsets as a consumer group. Fails
-    /// like [`Self::admit_consumer`].
+    /// Drops a partition's work queue, because the group now commits offsets as a consumer group.
+    /// Fails in the same cases as [`Self::admit_consumer`].
     pub(super) fn yield_to_consumer(
         &mut self,
         group: &GroupId,

@@ -1,7 +1,8 @@
 //! Tests of deleting records on request, which advances the log start. The new log start may lie
-//! inside a batch. The deletion is durable once the low watermark reaches the new log start. The
-//! low watermark is the offset below which records are deleted on every live follower and on every
-//! replica that could become leader.
+//! inside a batch.
+//!
+//! The low watermark is the lowest log start among the live followers and the replicas that could
+//! become leader. A deletion is durable once the low watermark reaches the new log start.
 
 use super::super::*;
 use super::world::*;
