@@ -100,8 +100,9 @@ impl PeerTls {
     }
 
     /// Returns whether `error` shows that the process at `base` does not support TLS between peers.
-    /// If so, records that the process uses plaintext. In that case the request has not been sent,
-    /// and the caller should send it again to `base` in plaintext.
+    /// If so, remembers that the process uses plaintext. The failed request was not sent, so the
+    /// caller should resend it in plaintext. Always returns false if the fallback to plaintext is
+    /// disabled.
     pub fn unknown_to(&self, base: &str, error: &(dyn std::error::Error + 'static)) -> bool {
         let unknown = !self.0.only
             && matches!(

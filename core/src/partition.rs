@@ -4,10 +4,10 @@
 //! Leaders push records with requests like Raft's AppendEntries, and use the same path for steady
 //! state and catch-up. A request has one *item* for each partition that it covers.
 //!
-//! The commit point is the high watermark. It is the minimum log end over the *maximal ISR*, which
-//! consists of the ISR that the controller has committed plus the replicas that the leader has
-//! requested to add. The high watermark advances only while the committed ISR has at least
-//! `min_isr` members.
+//! The commit point is the high watermark, which is the minimum log end over the *maximal ISR*. The
+//! maximal ISR is the ISR that the controller has committed, plus any replicas that the leader has
+//! asked to add. The high watermark advances only while the committed ISR has at least `min_isr`
+//! members.
 //!
 //! Sources: KIP-101 and KIP-279 (truncation by leader epoch), KIP-497 and KIP-903 (ISR changes
 //! through the controller, bound to registrations), KIP-966 (strict minimum ISR).
@@ -65,14 +65,14 @@ pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 
-/// The initial backoff before a request to an unresponsive broker is retried. It doubles up to the
-/// maximum.
+/// The initial backoff before a request to an unresponsive broker is retried, in milliseconds. It
+/// doubles up to `BACKOFF_MS_MAX`.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 500;
 /// The delay in milliseconds before a partition's records are sent again to a follower that could
 /// not accept them.
 const RETRY_MS: u64 = 100;
-/// The interval at which a pending ISR change request is resent.
+/// The interval at which a pending ISR change request is resent, in milliseconds.
 const ISR_RESEND_MS: u64 = 500;
 /// A follower that has lagged behind the leader for this many milliseconds is removed from the ISR.
 const LAG_MS: u64 = 2_000;
@@ -80,10 +80,11 @@ const LAG_CHECK_MS: u64 = 500;
 /// If more than this many milliseconds pass between two steps, this broker is assumed to have been
 /// paused. The time beyond this limit is not counted as follower lag.
 const STALL_MS: u64 = 1_000;
-/// The interval at which the high watermarks of idle partitions are written to disk.
+/// The interval at which the high watermarks of idle partitions are written to disk, in
+/// milliseconds.
 const PERSIST_MS: u64 = 1_000;
 
-/// The maximum time between two ticks.
+/// The maximum time between two ticks, in milliseconds.
 const IDLE_MS: u64 = 60_000;
 
 /// The configuration for [`Replicas::new`].
@@ -91,8 +92,8 @@ const IDLE_MS: u64 = 60_000;
 pub struct ReplicasConfig {
     /// This broker.
     pub me: BrokerId,
-    /// The id of this broker process. The process ignores the roles in an image that has a
-    /// different run id for this broker.
+    /// The id of this run of the broker process. If an image lists a different run id for this
+    /// broker, the process does not lead or follow any partition under that image.
     pub run_id: RunId,
     /// The factor by which every timeout is multiplied.
     pub timeout_scale: u32,
@@ -123,8 +124,8 @@ pub struct StoredReplica {
     /// The stored results of publishes that had an idempotency key, which are used to detect
     /// retries.
     pub receipts: Vec<StoredReceipts>,
-    /// The last persisted record of how far this log is known to match a leader's log. It is
-    /// `Verified::default()` if none was persisted.
+    /// How far this log is known to match a leader's log, as last persisted. It is
+    /// `Verified::default()` if no value was persisted.
     pub verified: Verified,
 }
 
@@ -166,8 +167,8 @@ pub struct ReplicaWrite {
     /// listed here.
     ///
     /// The high watermark must be stored in the same commit. Otherwise a restart could load an
-    /// older high watermark that lies just after a transaction marker that is no longer tracked.
-    /// That marker would then be mistaken for the last readable record.
+    /// older high watermark, directly after an untracked transaction marker. The replica would then
+    /// mistake that marker for its last readable record.
     pub resolved: Vec<Offset>,
     /// The idempotency key receipts to store. The store keeps a receipt until it is listed in
     /// `removed_receipts`, even if its batch or the whole replica is deleted.
@@ -244,9 +245,8 @@ pub struct ReplicaView {
     pub low_watermark: Offset,
     /// Records below this offset are committed and may be read.
     pub high_watermark: Offset,
-    /// An upper bound for the acknowledged records, as far as this replica knows: records below
-    /// this offset may have been acknowledged to a producer. It can exceed the high watermark at
-    /// the start of a leader epoch.
+    /// Records below this offset may have been acknowledged to a producer, as far as this replica
+    /// knows. At the start of a leader epoch, this offset can exceed the high watermark.
     pub acked_end: Offset,
     /// The offset that the next record gets. The records below this offset may not all be synced to
     /// disk yet.
@@ -484,8 +484,8 @@ impl Replicas {
     }
 
     /// Returns whether there is disk space for a partition to grow. The internal topic for groups
-    /// may use the reserved disk space, so that consumers can still commit and drain a cluster
-    /// whose disks are full.
+    /// may use the reserved disk space. Consumers can therefore still commit offsets and work off
+    /// their backlog when the disks are full.
     fn has_space_for(&self, partition: TopicPartition) -> bool {
         if self.storage_healthy {
             return true;
@@ -545,7 +545,7 @@ impl Replicas {
         self.take_actions()
     }
 
-    /// Returns the actions of this step, in the order in which the shell must perform them.
+    /// Returns the actions of this step, in the order in which the caller must perform them.
     fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = std::mem::take(&mut self.out.pushes);
         actions.append(&mut self.out.writes);

@@ -1,10 +1,10 @@
 //! The address of every broker, merged from four sources: the image (the cluster metadata),
-//! discovery, configuration and gossip. If none of these sources has a broker's address yet, the
-//! address comes from the last image that was stored on this broker's volume.
+//! discovery, configuration and gossip. If none of them has a broker's address yet, the last image
+//! stored on this broker's volume is used.
 //!
-//! The image normally takes precedence. The exception is a broker that, according to discovery, has
-//! restarted with the same volume since it was recorded in the image. The image cannot contain that
-//! broker's new addresses until the broker has registered again.
+//! The image normally takes precedence. However, the image has a restarted broker's new addresses
+//! only after that broker has registered again. Discovery therefore takes precedence if it reports
+//! a later start of the broker with the same volume.
 //!
 //! Only the image can remove a broker (D1).
 

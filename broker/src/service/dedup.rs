@@ -27,9 +27,9 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The result of one broker's search for an idempotency key. The first element is the earlier use
-/// of the key, if any. The second is the newest metadata version that the broker may have used to
-/// decide which of its replicas are in sync.
+/// The result of one broker's search for an idempotency key: the earlier use of the key, if any,
+/// and a metadata version. A broker uses its metadata to decide which of its replicas are in sync.
+/// The version is the newest that it may have used.
 pub(super) type KeyReport = (Option<KeyUse>, At);
 
 /// The partitions to search for an earlier use of a key.
@@ -77,9 +77,9 @@ impl Service {
             layout: topic.layout(),
         };
 
-        // If the key was used before, reuse the partition layout of that first attempt. The records
-        // of the retry then go to the same partitions as before, which can recognize them as
-        // duplicates.
+        // If the key was used before, reuse the partition layout of that first attempt. Each
+        // retried record then goes to the same partition as before, and that partition's leader can
+        // recognize it as a duplicate.
         let earlier_use = self.find_key(topic, is_delayed, key, deadline).await?;
         let used = earlier_use.unwrap_or(this_use);
         if used.fingerprint != this_use.fingerprint {
@@ -126,9 +126,8 @@ impl Service {
                     .all(|other| other.isr.contains(&leader))
             {
                 // No search is needed. The key can only be in the topic's single partition or in
-                // the internal delay topic, and this partition's leader holds an in-sync replica of
-                // all of those partitions. The leader's own duplicate check during the append is
-                // therefore enough.
+                // the internal delay topic. This partition's leader is an in-sync replica of all
+                // those partitions, so its own duplicate check during the append is enough.
                 return Ok(None);
             }
 
@@ -189,9 +188,9 @@ impl Service {
         }
 
         for report in reports {
-            // This broker did not find the key. That result can be trusted only if the broker used
+            // The queried broker did not find the key. Trust that result only if the broker used
             // the same metadata version as this search. With newer metadata, it may no longer be an
-            // in-sync replica of a partition that it was supposed to search.
+            // in-sync replica of a partition that it had to search.
             let (_, searched_at) = report?;
             if searched_at != image.at {
                 return Err(unavailable("the cluster's metadata is changing"));

@@ -1,8 +1,8 @@
 //! Counts, lists and cancels a topic's delayed records.
 //!
-//! Delayed records wait in the internal delay topic, in a partition that depends on their
-//! destination partition. This broker may not know all partitions of the destination topic yet, so
-//! it queries every partition of the delay topic.
+//! Delayed records wait in the internal delay topic. A record's destination partition determines
+//! which partition of the delay topic holds it. This broker may not know all destination partitions
+//! yet, so it queries every partition of the delay topic.
 
 mod leader;
 pub(crate) mod read;

@@ -57,9 +57,9 @@ pub(crate) enum Refused {
 impl Refused {
     /// Converts `GroupError::Polls` into an error that makes the member rejoin.
     ///
-    /// `GroupError::Polls` occurs if the coordinator assigns the group's partitions, but this
-    /// broker has no state for the member. Rejoining restores that state, and the member keeps its
-    /// partitions.
+    /// For a Kafka member, `Polls` means that the coordinator assigns the group's partitions, but
+    /// that this broker has no state for the member. Rejoining restores that state, and the member
+    /// keeps its partitions.
     pub(crate) fn rejoin_if_assigned_to(self) -> Self {
         match self {
             Self::Member(MemberError::Coordinator(GroupError::Polls)) => MemberError::Rejoin.into(),
@@ -173,8 +173,8 @@ impl Service {
         }
     }
 
-    /// Subscribes a member to those of its topics that exist, lets the coordinator assign their
-    /// partitions, and returns the member's new generation.
+    /// Adds a member to a group, and returns the member's new generation. The coordinator assigns
+    /// the partitions. Subscribed topics that do not exist are left out of the assignment.
     pub(crate) async fn join(
         &self,
         cx: &Context,
@@ -301,10 +301,11 @@ impl Service {
         self.commit_with(cx, member, offsets, None, true).await
     }
 
-    /// Like [`Service::commit_all`], but can commit the offsets in a transaction. The caller must
-    /// already have verified with the transaction's coordinator that the transaction includes the
-    /// group. Such offsets stay pending until the transaction ends. If `forward` is false, the
-    /// request is not forwarded, so it succeeds only if this broker is the group's coordinator.
+    /// Like [`Service::commit_all`], but can commit the offsets in a transaction. They then stay
+    /// pending until the transaction ends. The caller must first confirm with the transaction's
+    /// coordinator that the transaction includes the group.
+    ///
+    /// If `forward` is false, the commit succeeds only if this broker is the group's coordinator.
     pub(super) async fn commit_with(
         &self,
         cx: &Context,
@@ -362,9 +363,9 @@ impl Service {
     }
 }
 
-/// Returns a function that maps the error of an authorization check to `refusal`. If the broker
-/// could not complete the check yet, the function returns the retryable `Unavailable` instead,
-/// because clients give up after an authorization error.
+/// Returns a function that maps the error of an authorization check to `refusal`. A check that
+/// could not be completed yet maps to the retryable `Unavailable` instead. Clients do not retry
+/// after an authorization error.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
     |error| {
         if error.code() == ProblemCode::Unavailable {
@@ -381,8 +382,8 @@ pub(super) fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Ref
     GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)
 }
 
-/// Returns an error that makes the member rejoin, if the member may no longer read one of its
-/// assigned topics. The member then gets the authorization error when it tries to rejoin.
+/// Checks that the member may still read all its assigned topics. If not, returns an error that
+/// makes the member rejoin. The join request then fails with the authorization error.
 fn may_keep(cx: &Context, assignment: &Assignment) -> Result<(), Refused> {
     let mut topics = assignment.topics.iter();
     topics

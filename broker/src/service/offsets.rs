@@ -315,9 +315,9 @@ impl Service {
         view: &LeaderView,
         epoch: LeaderEpoch,
     ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
-        // Use `acked_end`, the upper bound of the offsets that may have been acknowledged, instead
-        // of the high watermark. A new leader's high watermark may be below offsets that the
-        // previous leader already delivered, and a client would mistake that for a truncation.
+        // Use `acked_end`, the upper bound of the offsets that may have been acknowledged. The high
+        // watermark is not suitable, because on a new leader it may be below records that clients
+        // have already read. Those clients would conclude that the log was truncated.
         let PartitionEnds {
             leader_epoch,
             log_start,

@@ -20,8 +20,8 @@ const CACHE_ENTRY_BYTES: usize = 512;
 /// The minimum size of a batch that is worth caching, in bytes. Smaller batches are read from the
 /// log again when they are needed.
 const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
-/// How long a page stays cached. A reader that has started on a cached batch can still receive its
-/// records after they were deleted from the log, but for no longer than this.
+/// How long a page stays cached. This also limits how long a reader can keep receiving records from
+/// a cached batch after they were deleted from the log.
 const CACHED_FOR: Duration = Duration::from_secs(30);
 
 /// Committed records of one partition. May be empty.
@@ -32,8 +32,8 @@ pub(crate) struct Page {
     /// offsets in between hold no records for this reader.
     pub(crate) from: Offset,
     /// The batches that contain the page's records. The first and last batch may also contain
-    /// records outside the page's range. If the reader requested batches exactly as they are stored
-    /// (the `exact` flag of the read), their records cannot be iterated.
+    /// records outside the page's range. An `exact` read returns batches as they are stored,
+    /// possibly compressed or in Kafka's format. The records of such batches cannot be iterated.
     pub(crate) batches: Vec<Batch>,
     /// The first retained offset.
     pub(crate) log_start: Offset,

@@ -38,7 +38,8 @@ pub(crate) fn action(name: &str) -> Option<Permission> {
         .find(|action| action.to_string() == name)
 }
 
-/// Returns the caller's identity and grants, and whether it has a permission on a topic.
+/// Returns the caller's identity and grants. If `topic` is given, also returns whether the caller
+/// has `permission` on that topic.
 pub(crate) fn describe(
     cx: &Context,
     topic: Option<String>,

@@ -3,7 +3,7 @@
 //! An extent is a run of consecutive batches in one segment. The catalog records which offsets an
 //! extent has, and the leader epoch in which each offset was appended. Two logs with the same epoch
 //! at an offset have the same record there (R2). Batches from another replica can therefore be
-//! validated without reading the corrupt page.
+//! validated against the catalog, without reading the corrupt data.
 
 use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore};
@@ -49,8 +49,8 @@ struct Piece {
     rows: Vec<Row>,
     /// The number of batches that came from the other replica.
     copied: u64,
-    /// The end offset of the last batch that was copied from the other replica and from which
-    /// compaction had removed records. `None` if there is no such batch.
+    /// The end offset of the last compacted batch that was copied from the other replica, if any. A
+    /// compacted batch is one from which compaction has removed records.
     compacted_end: Option<Offset>,
 }
 
@@ -110,9 +110,9 @@ impl Store {
 
         // Replicas compact independently, so copying only this range could bring back a deleted
         // key. For example, one replica may still have the key's old value, while the other has
-        // already removed the tombstone that deleted it. So if the log is compacted and the
-        // replacement batches differ in total size from the local batches that they replace, copy
-        // the whole log from the other replica.
+        // already removed the key's tombstone. Compare the total size of the replacement batches
+        // with that of the local ones. If the sizes differ in a compacted log, copy the whole log
+        // from the other replica.
         let is_compacted = corrupt.is_compacted
             || piece.compacted_end.is_some()
             || self.clean(partition).await?.0.end > 0;
@@ -163,10 +163,10 @@ impl Store {
         Ok(true)
     }
 
-    /// Collects the batches that will replace the extent that holds `offset`. Batches below
-    /// `local_start` are always fetched from the other replica. From `local_start` on, a batch is
-    /// fetched only if the local one is corrupt. This lets two replicas repair each other when
-    /// different batches of the same extent are corrupt on each.
+    /// Collects the batches that will replace the extent containing `offset`. Batches below the
+    /// offset `local_start` are always fetched from the other replica. Later batches are fetched
+    /// only if they are corrupt locally. Two replicas can therefore repair each other if each has
+    /// different corrupt batches in the same extent.
     async fn collect<F: Future<Output = Vec<Batch>>>(
         &self,
         partition: TopicPartition,

@@ -78,8 +78,8 @@ impl Shared {
     }
 
     /// Reports each extent of a segment as possibly corrupt, so that it is checked and repaired. An
-    /// extent is a range of consecutive batches of one replica. The last offset of each extent is
-    /// reported, because a truncated file has lost its last batches.
+    /// extent is a range of consecutive batches of one replica. The report names each extent's last
+    /// offset, so that the check also detects a file whose end was cut off.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
         for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
             .into_iter()

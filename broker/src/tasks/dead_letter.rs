@@ -115,9 +115,9 @@ async fn write_dead_letter(
     };
 
     let Some(copy) = copy else {
-        // The failed record is itself a dead letter in its dead-letter topic, so it is not copied
-        // again. Finishing the job therefore discards the record, which is allowed only if a worker
-        // reported the failure as permanent. Otherwise the record keeps being redelivered.
+        // The failed record is already a dead letter in this topic, so it is not copied again.
+        // Finishing the job would discard the record. Allow that only if a worker reported the
+        // failure as permanent. Otherwise the record keeps being redelivered.
         return Ok(if dead_letter.by_worker {
             DeadLetterOutcome::Done
         } else {
@@ -151,9 +151,9 @@ async fn write_dead_letter(
     Ok(DeadLetterOutcome::Done)
 }
 
-/// Reads a stored record from the broker `replica`, on which the record must be committed. Returns
-/// the record's Kafka-specific details, which only Kafka clients can see. Returns `None` if the
-/// record was not published by a Kafka client.
+/// Returns the details of a record that only Kafka clients can see, or `None` if no Kafka client
+/// published the record. Reads the record from the broker `replica`, where it must already be
+/// committed.
 async fn kafka_form(
     broker: &Broker,
     replica: BrokerId,
@@ -189,7 +189,8 @@ async fn kafka_form(
 }
 
 /// Builds the dead letter for a failed record: a copy of the record, with headers that describe the
-/// failure. Returns `None` if the record is itself a dead letter in its dead-letter topic.
+/// failure. Returns `None` if `topic` is a dead-letter topic and the record is already one of its
+/// dead letters.
 fn copy(
     dead_letter: &DeadLetter,
     topic: &TopicName,
@@ -198,9 +199,9 @@ fn copy(
     may_be_large: bool,
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
-    // A record counts as a dead letter only if it has dead-letter headers and is also in the
-    // dead-letter topic that they name. In any other topic it is an ordinary job, which has those
-    // headers because it was republished by a redrive or copied them from another record.
+    // A record counts as a dead letter only in the dead-letter topic that its headers refer to. In
+    // any other topic it is an ordinary job, even with dead-letter headers. Those headers can come
+    // from a redrive, or from a publisher that copied them.
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
@@ -208,9 +209,9 @@ fn copy(
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
 
-    // The dead-letter headers may push the copy over the record size limit. That is allowed as long
-    // as the copy fits in a batch. If it does not fit, copy the record without those headers. This
-    // happens only if escaped characters or repeated header names have inflated the record.
+    // With the dead-letter headers, the copy may exceed the record size limit, but it must still
+    // fit in a batch. If it does not, omit those headers. A copy gets that large only if escaped
+    // characters or repeated header names have inflated the record.
     let copy_with = |headers| {
         record
             .copy(form, headers)

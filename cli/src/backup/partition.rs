@@ -57,8 +57,8 @@ impl Source {
         let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
         let mut page = ExportPage::default();
         // Brokers without the export API do not report the log start, so infer it from the offset
-        // of the first batch. In a compacted topic this works only for a read from offset 0.
-        // Elsewhere, missing records could have been removed by either retention or compaction.
+        // of the first batch. In a compacted topic, this works only for a read from offset 0. At
+        // any later offset, a gap could be due to compaction instead of retention.
         let first = |page: &BatchPage| {
             page.batches
                 .first()
@@ -81,9 +81,9 @@ impl Source {
         Ok(page)
     }
 
-    /// Returns whether the broker's log still contains the last batch of `saved`. If it does, the
-    /// log has not diverged from any of the saved batches. Also returns true if retention has
-    /// already deleted all of `saved`.
+    /// Returns whether the broker's log still contains the last batch of `saved`, which proves that
+    /// all earlier saved batches match too. Also returns true if retention has deleted all of
+    /// `saved` from the log.
     async fn still_has(&self, saved: &Extent) -> Result<bool, CallError> {
         let page = self.page(saved.end - 1).await?;
         Ok(page.log_start >= saved.end
@@ -93,9 +93,9 @@ impl Source {
                 .is_some_and(|batch| saved.ends_with(batch)))
     }
 
-    /// Returns a writer that saves the partition to the backup. A backup in object storage consists
-    /// of chunks, and chunks from an earlier backup run may be reusable. In that case, also returns
-    /// the partition's log start and the offset range (extent) of the last reused chunk.
+    /// Returns a writer that saves the partition to the backup. A backup in object storage can
+    /// reuse chunks that an earlier run uploaded. If any are reused, also returns the partition's
+    /// log start and the offset range (extent) of the last reused chunk.
     async fn writer<'a>(
         &self,
         to: Destination<'a>,
@@ -128,10 +128,9 @@ impl Source {
         Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
     }
 
-    /// Checks that `batch` continues the part of the log that is already saved, so that the backup
-    /// never mixes two diverged versions of the log. The check is needed only if the leader epoch
-    /// has changed, because an unclean leader election may then have truncated records that were
-    /// already saved.
+    /// Checks that `batch` continues the part of the log that is already saved. An unclean leader
+    /// election may have truncated saved records, and the backup must not mix two versions of the
+    /// log. The check is therefore needed only if the leader epoch has changed.
     async fn check_continues(&self, last: Option<Extent>, batch: &Batch) -> Result<(), Stop> {
         let comparable = !self.compacted && self.plain.is_none();
         match last.filter(|last| comparable && last.epoch != batch.leader_epoch()) {

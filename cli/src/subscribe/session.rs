@@ -22,8 +22,8 @@ const COMMIT_EVERY: Duration = Duration::from_millis(250);
 /// Stop waiting for the reader of a pipe once it has read nothing for this long. The reader may be
 /// waiting for this process to exit.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait, after a signal, for the program that reads this command's output to empty the
-/// pipe. During normal operation, the user is notified if that program reads nothing for this long.
+/// How long to wait after a signal for the output pipe to be emptied. Also how long the pipe's
+/// reader may stall after the last record before the user is notified.
 const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest interval between checks of the pipe. The pipe must be polled, because no event
 /// reports that it has become empty.
@@ -38,8 +38,8 @@ pub(super) struct Session<'a> {
     /// those details.
     forms: Option<Forms>,
     sink: Sink,
-    /// When the program that reads this command's output last read a record, or when a record was
-    /// last written to an empty pipe. Used to detect that the program has stalled.
+    /// When the output pipe last made progress: its reader read a record, or a record was written
+    /// while the pipe was empty. Used to detect a stalled reader.
     progress_at: Instant,
     reader_is_gone: bool,
     /// The assigned partitions, as last reported to the user.
@@ -50,8 +50,8 @@ pub(super) struct Session<'a> {
     /// With `--last`, the newest records seen so far. They are printed only after all partitions
     /// have been read.
     newest: Option<Newest>,
-    /// For each partition, the offset of the last record that was delivered to the program reading
-    /// the output, if that offset has not been committed yet.
+    /// For each partition, the offset that is waiting to be committed. It is the offset of the last
+    /// record that was delivered to the program that reads the output.
     uncommitted: BTreeMap<u32, Offset>,
     committed_at: Instant,
     left: u64,
@@ -255,8 +255,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the partitions that are to be read from `offset`, but whose end offset is still
-    /// below `offset`.
+    /// Returns the partitions whose next read is at `offset` although their end offset is below it.
     fn too_short(&self, offset: Offset, ends: &BTreeMap<u32, Offset>) -> Vec<u32> {
         let begins_there = |partition: &u32| self.consumer.position(*partition) == offset;
         let short = ends
@@ -350,9 +349,9 @@ impl<'a> Session<'a> {
         if records.is_empty() {
             return Ok(());
         }
-        // Look up the records' Kafka-specific details before adding any record to the output. A
-        // signal may cancel this future during a lookup, which must not leave records added but
-        // unwritten.
+        // Look up all Kafka-specific details before adding any record to the output buffer. A
+        // signal can cancel this future during a lookup, and no unwritten records may be left in
+        // the buffer then.
         let mut forms = vec![None; records.len()];
         if let Some(finder) = &mut self.forms {
             for (form, (_, record)) in forms.iter_mut().zip(&records) {
@@ -479,9 +478,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Returns whether a poll that failed with this error should be retried. That includes an unknown
-/// outcome: a poll may have to join the group, and joining is idempotent, so it is safe to repeat
-/// after a lost response.
+/// Returns whether a poll that failed with this error should be retried. A poll with an unknown
+/// outcome is retried too. It may have joined the group, but joining is idempotent.
 fn passes(error: &ConsumeError) -> bool {
     matches!(
         error,

@@ -33,9 +33,8 @@ pub(super) struct Shift<'a> {
     broken: RefCell<Option<Failure>>,
     broke: Notify,
     interrupted: Notify,
-    /// Becomes `true` when the worker stops waiting for its running commands or requests to finish,
-    /// and they must be stopped. That happens at a second stop signal, or when the grace period
-    /// ends.
+    /// Becomes `true` when the running commands or requests must be stopped before they finish.
+    /// That happens at the second stop signal, or when the grace period ends.
     stops: watch::Sender<bool>,
 }
 
@@ -109,8 +108,8 @@ impl<'a> Shift<'a> {
             ));
         }
         ended?;
-        // If all `--max` records were processed, do not fail because standard output was closed.
-        // There was nothing left to print at that point.
+        // Ignore a failure such as a closed standard output if all `--max` records were processed.
+        // No work was left when it occurred.
         if let Some(broken) = self
             .broken
             .take()
@@ -132,9 +131,9 @@ impl<'a> Shift<'a> {
         self.broke.notify_one();
     }
 
-    /// Handles further signals once the worker has begun to stop. At the second signal, or when the
-    /// grace period ends, it stops the running commands or requests. It returns at the next signal
-    /// after that, and the caller then exits without waiting.
+    /// Handles further signals once the worker has begun to stop. Stops the running commands or
+    /// requests at the second signal, or when the grace period ends. Returns at the next signal
+    /// after that, so that the caller can exit without waiting for them.
     async fn hurried(&self) {
         self.interrupted.notified().await;
         // Ignore the result, because the commands are stopped both when the grace period ends and
@@ -158,9 +157,9 @@ impl<'a> Shift<'a> {
         match &self.target {
             Target::Command(command) => {
                 let outcome = command.run(topic, group, taken, stopped).await;
-                // Commands write to this process's standard output. If a command failed while that
-                // output is unwritable, the record is probably not the cause, so report `CannotRun`
-                // instead of a failed attempt.
+                // Commands write to this process's standard output. If that output is unwritable,
+                // it probably caused the command's failure. Report `CannotRun` in that case,
+                // instead of a failed attempt for the record.
                 let has_failed =
                     matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
                 let fault = has_failed.then(output::fault).flatten();

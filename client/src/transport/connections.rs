@@ -14,9 +14,9 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct Connections {
     http: reqwest::Client,
-    /// The TLS configuration and HTTP client that are used if the credentials are the cluster
-    /// secret. This HTTP client verifies brokers by a key derived from the secret, instead of by
-    /// the certificates that brokers present to other clients.
+    /// The TLS configuration and HTTP client to use when authenticating with the cluster secret.
+    /// This HTTP client verifies a broker by a key derived from the secret, not by the broker's
+    /// certificate.
     cluster: Option<(PeerTls, reqwest::Client)>,
     bearer: Bearer,
 }

@@ -5,13 +5,15 @@ use super::image::{Image, Op};
 use crate::ids::BrokerId;
 use std::collections::BTreeSet;
 
-/// Returns the next operation for restoring the vote of a founder (one of the cluster's initial
-/// voters) that lost its volume.
+/// Returns the next operation that restores the vote of a founder whose volume was lost. Founders
+/// are the cluster's initial voters.
 ///
-/// The old volume is first removed from the voters, and the new volume is added once that removal
-/// is committed. If both changes were made in one step, a majority of the old voters and a majority
-/// of the new voters might have no member in common. A volume that was restored from an older copy
-/// is removed and never added again, because it may no longer record how the broker voted.
+/// The first operation removes the old volume from the voters. Once that is committed, the second
+/// adds the new volume. Two steps are needed so that a majority of the old voters always overlaps a
+/// majority of the new ones.
+///
+/// A volume that was restored from an older copy may have forgotten how the broker voted. It is
+/// removed and never added again.
 ///
 /// `ready` holds the brokers that have followed this controller for a while and have the newest
 /// image. Returns `None` unless every other voter is in `ready` or is this controller.
@@ -50,15 +52,15 @@ pub(crate) fn restore(
     Some(Op::SetVoters { voters })
 }
 
-/// Returns the operation that raises the cluster's feature level to `needed`, or to the highest
-/// level that every broker supports if that is lower.
+/// Returns the operation that raises the cluster's feature level toward `needed`, as far as every
+/// broker supports.
 ///
-/// Returns `None` unless every broker is in `ready`, the set of brokers that have been running for
-/// a while. The reason is that a recently started broker may be part of an upgrade that is still in
-/// progress and could be rolled back. A broker that was never upgraded has no upgrade to roll back,
-/// so it only has to be in `here`, the set of brokers that are running now.
+/// A recently started broker may be part of an upgrade that could still be rolled back. Therefore
+/// returns `None` unless every broker is in `ready`, the brokers that have been running for a
+/// while. A broker that was never upgraded only has to be in `here`, the brokers that are running
+/// now.
 ///
-/// A broker that is down, is not a voter and holds no replica is ignored. If it later restarts
+/// A broker is ignored if it is down, is not a voter and holds no replica. If it later restarts
 /// without support for the new level, it is rejected.
 pub(crate) fn raise_level(
     image: &Image,

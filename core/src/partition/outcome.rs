@@ -66,10 +66,10 @@ pub enum AppendError {
         /// The epoch of the producer that has taken over.
         epoch: u16,
     },
-    /// The request's sequence numbers are older than records that the log already holds from the
-    /// same producer and epoch, and they match no batch that the broker remembers. Either an
-    /// earlier attempt stored the records and the broker has since forgotten that batch, or a later
-    /// batch overtook them and they were never stored. This request wrote nothing.
+    /// The log already has later sequence numbers from this producer and epoch, and the request
+    /// matches no batch that the broker remembers. An earlier attempt may have stored the records
+    /// in a batch that the broker has since forgotten. Or a later batch overtook the records, and
+    /// they were never stored. This request wrote nothing.
     #[error(
         "later records of this producer are already stored, so this request wrote nothing. Either an \
          earlier attempt already stored these records, or a later batch overtook them and they were never \
@@ -87,9 +87,9 @@ pub enum AppendError {
         "the topic's partitions changed while a request with this idempotency key was in flight"
     )]
     Repartitioned,
-    /// The producer's transaction has ended or does not include the partition, or the records do
-    /// not belong to the producer's open transaction. The error is definite: this request wrote
-    /// nothing.
+    /// The records cannot be written in the producer's transaction. The transaction has ended, does
+    /// not include the partition, or is not the one that the records belong to. The error is
+    /// definite: this request wrote nothing.
     #[error("the records do not belong to the producer's open transaction")]
     NotInTransaction,
     /// The storage is full. The error is definite: this request wrote nothing.

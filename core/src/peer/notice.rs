@@ -61,8 +61,8 @@ pub enum Compare {
     /// Requests summaries of the receiver's logs. Each entry names a partition, and the epoch for
     /// which the sender was elected leader of that partition.
     Request(Vec<(TopicPartition, LeaderEpoch)>),
-    /// Returns the requested log summaries. Each replica stops following leaders of older epochs
-    /// before its log is summarized.
+    /// The response to `Request`, with the log summaries. Before a replica summarizes its log, it
+    /// stops following leaders of epochs older than the requested one.
     Response {
         /// The broker epoch under which the responding process is registered.
         broker_epoch: BrokerEpoch,

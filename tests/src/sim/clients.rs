@@ -124,8 +124,8 @@ impl Clients {
     ///
     /// # Errors
     /// Fails if a publish is committed twice or in the wrong partition (R3), or if a rejected
-    /// publish is committed (R1). An earlier copy below the log start offset `start` does not count
-    /// as a duplicate, because retention has deleted it.
+    /// publish is committed (R1). A second commit is allowed if retention has deleted the first,
+    /// that is, if the first is below the log start `start`.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
         for record in extended
             .batches

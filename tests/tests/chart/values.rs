@@ -83,7 +83,7 @@ pub(crate) fn differences() -> Vec<String> {
     missing.chain(unknown).collect()
 }
 
-/// Returns the schema's objects that list their properties but also allow additional ones.
+/// Returns the objects in the schema that list their properties but also allow unlisted properties.
 pub(crate) fn open_objects() -> Vec<String> {
     fn look(at: &str, schema: &Value, found: &mut Vec<String>) {
         let Some(object) = schema.as_object() else {

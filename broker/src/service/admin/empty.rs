@@ -21,7 +21,7 @@ use std::time::Duration;
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Asks the leader of every partition to confirm that the partition is empty. Returns the leader
-/// and epoch of each confirmation.
+/// and leader epoch of each partition.
 pub(super) async fn empty(
     service: &Service,
     image: &Image,

@@ -132,8 +132,9 @@ pub(crate) async fn page(
     ))
 }
 
-/// Appends exported batches to a partition. The partition's log must currently end at the first
-/// offset in `range`. Returns the partition number and the new log end.
+/// Appends exported batches to a partition. `range` is the start offset and the optional end offset
+/// of the import. The log must currently end at that start offset. Returns the partition number and
+/// the new log end.
 pub(crate) async fn import(
     service: &Service,
     cx: &Context,

@@ -36,13 +36,12 @@ impl Copies {
             .filter_map(|file| file.state.as_ref())
     }
 
-    /// Returns the newer of the two stored election states. A state that belongs to `volume` is
-    /// preferred over a state that does not. Also returns the boot count that `pubsub.sqlite` had
-    /// when that state was written.
+    /// Returns the newer of the two stored election states, with the boot count that
+    /// `pubsub.sqlite` had when the state was written. A state that belongs to `volume` is always
+    /// preferred.
     ///
-    /// Earlier releases update only `meta.sqlite`, and leave `meta-copy.sqlite` unchanged. They
-    /// increment the boot count in `meta.sqlite` on every start, so the unchanged copy is correctly
-    /// recognized as older.
+    /// Earlier releases update only `meta.sqlite`. They also increment its boot count on every
+    /// start, so the outdated `meta-copy.sqlite` is recognized as older.
     pub(in crate::store) fn newest(
         &self,
         volume: Option<StorageId>,

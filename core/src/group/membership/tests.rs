@@ -10,7 +10,7 @@ fn name(no: usize) -> ConsumerId {
     ConsumerId::try_from(format!("c{no}")).unwrap()
 }
 
-/// A client that applies the responses that it receives.
+/// A simulated group member, with the epoch and partitions from the last response that it received.
 #[derive(Clone, Default)]
 struct Client {
     epoch: Option<u64>,
@@ -334,9 +334,9 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
         "it joins again, as ever"
     );
     assert_eq!(group.join(None, None, false), Ok(named));
-    // An older client, which sends no instance id, opens a live stream of records under the same
-    // member name. That starts a new membership. The client with the instance id must then get an
-    // error, instead of taking the name back.
+    // An older client without an instance id opens a live stream under the same member name, which
+    // starts a new membership. When the client with instance id "one" rejoins, it must get an error
+    // instead of taking the name back.
     group.join(None, None, true).unwrap();
     assert_eq!(
         group.join(Some("one"), Some(named), false),

@@ -107,9 +107,9 @@ impl Injection {
         if fault == Fault::ReplicasCut {
             peers.retain(|id| Some(*id) != other(roles.controller));
         } else if fault == Fault::OneLink {
-            // Normally, cut the link between the faulty broker and the leader. If the faulty broker
-            // is a follower, cut its link to the controller instead, because the test case with a
-            // faulty leader already covers the link between leader and follower.
+            // If the faulty broker is a follower, cut its link to the controller. Its link to the
+            // leader is already covered by the test case with a faulty leader. Otherwise, cut the
+            // link to the leader, or to the follower if the faulty broker is the leader.
             let end = other(if role == Role::Follower {
                 roles.controller
             } else {
@@ -209,14 +209,13 @@ impl Injection {
             .collect()
     }
 
-    /// Returns the PromQL matchers of the alerts that blame only other brokers.
+    /// Returns the PromQL matchers of the alerts that blame only brokers other than the faulty one.
     pub(super) fn wrong_labels(&self) -> String {
         format!(r#"broker!="",broker!="{0}",peer!="{0}""#, self.victim)
     }
 
-    /// Returns whether broker `id` is allowed to report itself as not ready during this fault. That
-    /// is true of the faulty broker and, if the fault cuts a single link, of the broker at the
-    /// link's other end.
+    /// Returns whether broker `id` may report itself as not ready during this fault. The faulty
+    /// broker always may. If the fault cuts a single link, so may the broker at the other end.
     pub(super) fn may_be_unready(&self, id: u32) -> bool {
         id == self.victim || self.peers == [id]
     }

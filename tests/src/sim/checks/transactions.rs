@@ -17,15 +17,15 @@ use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::{Part, ProducerEpoch, TransactionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A transaction as its producer planned it. When the transaction commits a consumer group offset,
-/// it uses its own index in the list of all transactions as the offset.
+/// A transaction as its producer planned it. If the transaction commits a consumer group offset,
+/// the offset's value is the transaction's index in `TransactionChecks::all`.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// The index of the transaction's transactional id.
     pub name: usize,
     /// The id and epoch of the transaction's producer.
     pub producer: ProducerEpoch,
-    /// The unique value that identifies each of the transaction's batches.
+    /// The values of the transaction's batches. Each batch has a unique value that identifies it.
     pub values: Vec<u64>,
     /// The partition for which the transaction commits a consumer group offset, if any.
     pub offset_of: Option<u32>,
@@ -49,8 +49,8 @@ pub struct TransactionChecks {
     pub all: Vec<Transaction>,
     /// For each batch value, the index of the transaction that wrote it.
     owners: BTreeMap<u64, usize>,
-    /// The transactional batches that are committed to a log but not yet followed by a commit or
-    /// abort marker. The key is the partition and the producer id.
+    /// The transactional batches that are below the high watermark, but have no commit or abort
+    /// marker yet. The key is the partition and the producer id.
     open: BTreeMap<(TopicPartition, u64), Vec<(Offset, u64)>>,
     /// The outcome of each transactional batch whose marker has been written: `true` for a commit
     /// marker, `false` for an abort marker. The key is the batch's partition and offset.
@@ -138,9 +138,9 @@ impl TransactionChecks {
         Ok(())
     }
 
-    /// Returns whether a partition's log no longer shows that transaction `number` has ended. This
-    /// is the case if the transaction has ended and the producer's newest marker is below the log
-    /// start offset `start`. `at` is the partition and the producer id.
+    /// Returns whether transaction `number` has ended, but the partition's log no longer shows it.
+    /// That is the case once the producer's newest marker is below the log start `start`. `at` is
+    /// the partition and the producer id.
     pub fn is_forgotten(
         &self,
         at: (TopicPartition, u64),

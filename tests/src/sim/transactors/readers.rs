@@ -10,10 +10,9 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::ReplicaView;
 use std::collections::BTreeMap;
 
-/// The time within which an abandoned transaction must be aborted, in milliseconds. It includes
-/// `LATE_MS`, the maximum delay of a request, because a delayed request may begin the transaction.
-/// It includes the longest transaction timeout twice, because a new coordinator restarts the
-/// timeout, counting from the last record.
+/// The time within which an abandoned transaction must be aborted, in milliseconds. The request
+/// that begins the transaction may be delayed by up to `LATE_MS`. The longest transaction timeout
+/// is counted twice, because a new coordinator restarts the timeout from the last record.
 const FINISH_MS: u64 = LATE_MS + 2 * TIMEOUT_MS.1;
 
 impl World {
@@ -57,8 +56,9 @@ impl World {
         self.send_to_groups(purpose, request.envelope);
     }
 
-    /// Checks the result of reading a group's offsets. An offset that is not pending must be the
-    /// one that the newest committed transaction wrote.
+    /// Checks the result of reading a group's offsets. `known` has the newest offset that is known
+    /// to be committed in each partition. The group must report at least that offset, unless the
+    /// partition's offset is pending in a transaction.
     pub(super) fn offsets_read(
         &mut self,
         name: usize,

@@ -156,9 +156,9 @@ impl Run {
     }
 
     pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
-        // Commit open transactions first. After a partition is added, a key may map to a different
-        // partition. The queue then keeps the jobs of that key in order only if the older jobs are
-        // already visible, and records in an open transaction are not.
+        // Commit the open transaction first. Adding a partition can move a key to a different
+        // partition. The queue keeps that key's jobs in order only if it can already see the older
+        // jobs. It cannot see records in an open transaction.
         for partition in 0..self.topics[topic].partitions.len() {
             self.commit_if_open_in(topic, partition).await?;
         }
@@ -166,9 +166,9 @@ impl Run {
         match protocol {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
             Protocol::Kafka => {
-                // `INVALID_PARTITIONS` is also accepted. The broker returns it when the request
-                // does not increase the partition count, which happens on a retry, or when the
-                // topic already has `PARTITIONS_MAX` partitions.
+                // Accept `INVALID_PARTITIONS`, which means that the request does not increase the
+                // partition count. That happens on a retry, or if the topic already has
+                // `PARTITIONS_MAX` partitions.
                 let code = self
                     .kafka(Api::CreatePartitions, &self.request(topic, partitions))
                     .await?
@@ -267,9 +267,9 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Deletes the oldest records of a partition, up to an offset that `pick` selects. Offsets in
-    /// the middle of a batch are preferred. For every fourth value of `pick`, deletes all records
-    /// of the partition.
+    /// Deletes the oldest records of a partition, up to an offset that the arbitrary number `pick`
+    /// selects. Offsets in the middle of a batch are preferred. If `pick` is a multiple of 4,
+    /// deletes all records of the partition.
     pub(super) async fn purge(
         &mut self,
         topic: usize,
@@ -371,10 +371,9 @@ impl Run {
     /// unchanged, except that jobs that were in flight are delivered again with the same attempt
     /// number.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        // The delayed record that is still pending may be due for a partition whose log could end
-        // in transaction markers. A restore includes those trailing markers or not, depending on
-        // whether the record is delivered before the backup. The model cannot predict that, so in
-        // this case wait for the delivery first.
+        // Wait for the pending delayed record if its partition's log may end in transaction
+        // markers. A restore keeps those markers only if the record is delivered before the backup,
+        // and the model cannot predict whether it will be.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
             let model = &self.topics[*topic];
             let log = &self.topics[*topic].partitions[*partition];

@@ -37,7 +37,8 @@ pub(super) struct Run {
     pub(super) tenant: String,
     /// The name of this run's consumer group.
     pub(super) group: String,
-    /// The topic, partition and record of a delayed publish that may not have arrived yet.
+    /// The topic, partition and record of a delayed publish that may not have been delivered to its
+    /// partition yet.
     pub(super) delayed: Option<(usize, usize, Expected)>,
     pub(super) transaction: Transaction,
     /// Every job receipt that the brokers have returned so far, with the index of its topic and of

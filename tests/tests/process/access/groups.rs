@@ -44,8 +44,8 @@ async fn connect(cluster: &Cluster, token: &str) -> Connection {
         .unwrap()
 }
 
-/// Joins the group `name` with the member id `member`, subscribes to the topic `name`, and returns
-/// the generation.
+/// Joins the group `name` as the member "member", and returns the generation. The member subscribes
+/// to the topic with the same name as the group.
 async fn join(kafka: &mut Connection, name: &str) -> i32 {
     let mut subscription = Writer::bare();
     subscription.i16(0).i32(1).string(name).i32(-1);
