@@ -114,9 +114,9 @@ impl Kafka {
         encryption: Encryption,
         cancel: CancellationToken,
     ) -> anyhow::Result<()> {
-        // Ask the cluster to enable this feature now, before the first batch arrives. Until all
-        // brokers can read Kafka's batch format, Kafka batches must be converted to Pubsub's
-        // format, and large batches are rejected.
+        // Ask the controller to enable `LargeKafkaBatches` now, before the first batch arrives. The
+        // feature needs all brokers to read Kafka's batch format. Until it is enabled, Kafka
+        // batches are converted to Pubsub's format, and large batches are rejected.
         self.service.reaches(Feature::LargeKafkaBatches);
 
         let mut admission = Admission::new(Port::Kafka);
@@ -188,12 +188,11 @@ struct Conversation {
     expects_raw_sasl: bool,
     /// The client id from the request header.
     client: String,
-    /// Keeps the appends to each partition in order. Used only on the outside port, where appends
-    /// are forwarded to the leader.
+    /// Keeps the appends to each partition in order. Used only on the outside port, which serves
+    /// clients that can reach just one address and forwards their appends to the leaders.
     ///
-    /// Each channel completes when the partition's latest append has finished. If a batch has
-    /// failed and its producer must resend it before any later batch, the channel yields that
-    /// batch's producer and sequence number.
+    /// Each channel completes when the partition's latest append has finished. It yields a producer
+    /// and sequence number if that producer must resend a failed batch before any later batch.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
     throttle: Throttle,
@@ -289,8 +288,8 @@ impl Conversation {
         }
     }
 
-    /// Waits for a response, and then releases the memory that was reserved for the request. A
-    /// large response is charged to the memory budget instead.
+    /// Waits for the response to be built, and then releases the request's memory reservation. A
+    /// large response gets its own reservation in the memory budget.
     fn respond(
         &self,
         reply: Reply,

@@ -28,9 +28,9 @@ pub struct Entry {
 
 /// The location of a key's newest record in one partition.
 ///
-/// If several partitions have the key, a lookup returns the greatest `Located`, which is the record
-/// that was appended last. If records were appended in the same millisecond, the record in the
-/// highest-numbered partition is the greatest.
+/// If several partitions have the key, a lookup returns the record that was appended last. Within
+/// the same millisecond, the highest partition number wins. `Located` values sort in this order, so
+/// the lookup takes the maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Located {
     /// When the leader appended the record, in milliseconds since the Unix epoch.
@@ -106,8 +106,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns whether the index is still valid for a log, which means that the log contains the
-    /// last record that the index has read. `offsets` is the log's offset range, and `epochs` has
+    /// Returns whether the index is still valid for a log. It is valid if the log contains the last
+    /// record that was read into the index. `offsets` is the log's offset range, and `epochs` has
     /// the start offset of each of its leader epochs.
     pub fn is_part_of(&self, offsets: Range<Offset>, epochs: &[(LeaderEpoch, Offset)]) -> bool {
         self.last.is_none_or(|(last, epoch)| {
@@ -132,8 +132,8 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
                 },
             );
         }
-        // `thinned` is used only to visit the records. Return false so that it does not copy any of
-        // them.
+        // `thinned` copies each record for which this closure returns true. Return false, because
+        // the records only need to be visited.
         false
     });
     visited.map(drop)

@@ -1,6 +1,6 @@
-//! The rules of a broker's memory budget. They decide which part of the budget a request uses,
-//! which waiting reader goes next and how much it may read, and which connections are closed when
-//! memory is short.
+//! The rules of a broker's memory budget. They decide which part of the budget a request uses, and
+//! which waiting reader goes next. They also limit the size of each read, and select the
+//! connections to close when memory is short.
 //!
 //! Just before it reads, a reader reserves enough memory for its topic's largest batch. Such a
 //! reservation is called a *lease*. The reader then shrinks the lease to the size of its response,
@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 /// equals the largest batch, because a read returns at least one whole batch even if fewer bytes
 /// were requested.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
-/// The minimum time that a reader waits for memory before it gives up, in milliseconds. A reader
-/// whose request has a longer timeout waits until that timeout. This value is shorter than a
+/// The minimum time that a reader waits for memory before it fails, in milliseconds. If the
+/// request's timeout is longer, the reader waits until that timeout. This minimum is shorter than a
 /// group's session timeout.
 pub const READ_WAIT_MS: u64 = 5_000;
 /// A response is written in chunks of this many bytes, and each chunk counts as progress.
@@ -26,21 +26,23 @@ pub const PIECE_BYTES: usize = 128 << 10;
 pub const PROMPT_MS: u64 = 2_000;
 /// A response that makes no progress for this many milliseconds counts as stalled.
 const STALLED_MS: u64 = 2_000;
-/// A response that is still incomplete after this many milliseconds also counts as stalled, so that
-/// a very slow client cannot hold memory that other clients need.
+/// A response counts as stalled if the client has not received all of it after this many
+/// milliseconds, even if it makes progress. A very slow client therefore cannot hold memory that
+/// other clients need.
 const OVERDUE_MS: u64 = 10_000;
 /// The budget counts as congested when responses hold more than this many unsent bytes. In that
 /// state, reads are limited by how fast clients receive data, not by the disk.
 const CONGESTED_BYTES: usize = 32 << 20;
-/// While the budget is congested, a reader that has waited this many milliseconds is part of the
-/// backlog.
+/// While the memory budget is congested (see `CONGESTED_BYTES`), a reader that has waited this many
+/// milliseconds needs extra free memory to proceed. See `HEADROOM_BYTES`.
 const BACKLOG_MS: u64 = 500;
 /// While the budget is congested, a reader that has waited for `BACKLOG_MS` gets memory only if
 /// this many bytes remain free afterwards. The free memory lets newly arrived readers proceed
 /// without waiting behind the backlog.
 const HEADROOM_BYTES: usize = 16 << 20;
-/// The lower bound for the size limit of a response, in bytes. A response of this size fits in the
-/// socket's send buffer, so it does not occupy the memory budget even if the client is slow.
+/// Under memory pressure, the size limit of a response shrinks, but never below this many bytes. A
+/// response of this size fits in the socket's send buffer, so even a slow client does not keep it
+/// in the memory budget.
 const GRANT_BYTES_MIN: usize = 32 << 10;
 /// The maximum size of a request in [`Share::Medium`], in bytes.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -173,8 +175,8 @@ impl Responses {
     /// Grants memory to the next waiting reader, if enough is free. Returns that reader's lease id.
     ///
     /// Readers are normally served in order of arrival. While the budget is congested, the newest
-    /// reader is served first, because the older readers probably belong to the burst of slow
-    /// clients that caused the congestion.
+    /// reader goes first. The older readers probably belong to the burst of slow clients that
+    /// caused the congestion.
     pub fn admit(&mut self, now: Mono) -> Option<LeaseId> {
         self.has_backlog &= self.waiting() > 0;
         let is_congested = self.is_congested();
@@ -197,10 +199,10 @@ impl Responses {
         Some(id)
     }
 
-    /// Returns the maximum size of the next response, in bytes. The limit shrinks as more memory is
-    /// held by unsent responses. For new or slow connections, memory that is reserved for reads in
-    /// progress also counts. Otherwise a burst of reads from such connections would saturate the
-    /// links to other brokers.
+    /// Returns the maximum size of the next response, in bytes. The limit shrinks as unsent
+    /// responses hold more memory. For new or slow connections, it also shrinks as reads in
+    /// progress reserve memory. Without that, a burst of reads from such connections would saturate
+    /// the links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
         let taken = if priority == Priority::Other {
             self.used
@@ -214,8 +216,8 @@ impl Responses {
     /// Reserves memory for a response that has already been built. Returns `None` if there is not
     /// enough memory, in which case the caller must drop the response.
     pub fn hold(&mut self, priority: Priority, bytes: usize) -> Option<LeaseId> {
-        // Count at most `CONGESTED_BYTES` of the response. This way, even a response that is larger
-        // than the whole budget can be sent, provided that the budget is not congested.
+        // A response may be larger than the whole budget. Count at most `CONGESTED_BYTES` of it, so
+        // that it can still be sent when the budget is not congested.
         if self.unsent + bytes.min(CONGESTED_BYTES) > priority.ceiling() {
             self.refused = true;
             return None;
@@ -277,8 +279,8 @@ impl Responses {
     }
 
     /// Returns the stalled responses whose connections must be closed to free memory. Returns
-    /// nothing unless the budget is congested and other responses need memory. Responses are chosen
-    /// starting with the longest-stalled, until enough memory would be freed to end the congestion.
+    /// nothing unless the budget is congested and other responses need memory. Selects the
+    /// longest-stalled responses first, and stops when closing them would end the congestion.
     pub fn stalled(&mut self, now: Mono) -> Vec<LeaseId> {
         let is_needed = std::mem::take(&mut self.refused) || self.waiting() > 0;
         if !is_needed || self.unsent <= CONGESTED_BYTES {

@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Checks whether a batch from another replica can replace the corrupt data at the start of the
-/// offset range `wanted`. Returns the batch if it can.
+/// Returns `batch`, which comes from another replica, if it can replace the corrupt data at the
+/// start of the offset range `wanted`.
 ///
-/// The batch must have the same leader epoch as the local log has at that offset, according to
-/// `epochs` (R2). A gap batch, which covers offsets that hold no records, is trimmed to `wanted`,
-/// because replicas merge adjacent gaps differently.
+/// `epochs` lists the start offset of each leader epoch in the local log. The batch's epoch must
+/// match the local epoch at `wanted.start` (R2).
+///
+/// A gap batch covers offsets that hold no records. It is trimmed to `wanted`, because replicas
+/// merge adjacent gaps differently.
 pub fn fitted(
     batch: Batch,
     wanted: Range<Offset>,
@@ -75,10 +77,9 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Determines which partitions of broker `corrupt` also have an intact, in-sync replica on
-    /// broker `me`. Returns `None` until the controller has fenced broker `corrupt`, which means
-    /// marking it as unavailable. Before that, broker `corrupt` could still become a partition's
-    /// only in-sync replica.
+    /// Determines which partitions of broker `corrupt` have an intact, in-sync replica on broker
+    /// `me`. Returns `None` until the controller has fenced `corrupt`, because until then it could
+    /// still become a partition's only in-sync replica. Also returns `None` while `me` is fenced.
     pub fn of(
         image: &Image,
         me: BrokerId,
@@ -114,8 +115,8 @@ impl Coverage {
 /// Why a corrupt volume must be kept.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StillNeeded {
-    /// No majority of the voters has responded. A broker loses its vote when its volume is
-    /// replaced, so the other voters must be able to form a majority without that broker.
+    /// Too few voters have responded to form a majority. Replacing the volume costs this broker its
+    /// vote, so the other voters must form a majority without it.
     #[error("no majority of the voters has confirmed that the cluster works without this broker")]
     NoMajority,
     /// Committed records may exist only on this volume.

@@ -165,12 +165,12 @@ impl Grants {
         result
     }
 
-    /// Returns the `Grant` objects in `scope`, and the names of the grants that must be left
-    /// unchanged on the brokers because their objects cannot be parsed.
+    /// Returns the `Grant` objects in `scope`. Also returns the names of the grants in the
+    /// operator's namespace whose objects cannot be parsed. Those grants must be left unchanged on
+    /// the brokers.
     ///
-    /// Only grants from the operator's namespace are left unchanged. A tenant's grant is revoked if
-    /// its object cannot be parsed, because the grant would otherwise stay in force without
-    /// counting against the tenant's limits.
+    /// In contrast, a tenant's grant is revoked if its object cannot be parsed. It would otherwise
+    /// stay in force without counting against the tenant's limits.
     async fn list(&self, scope: &Watched) -> anyhow::Result<(Vec<Grant>, BTreeSet<String>)> {
         let kube = || self.context.kube.clone();
         let apis: Vec<(Api<DeserializeGuard<Grant>>, bool)> = match scope {
@@ -185,8 +185,9 @@ impl Grants {
         for (api, is_needed) in apis {
             let listed = match api.list(&ListParams::default()).await {
                 // Skip a namespace that cannot be listed, unless it is the operator's own. The
-                // watch already reports the failure. No grant is lost, because the Grants of such a
-                // namespace only get a status and are never applied.
+                // watch already reports the failure. No grant is lost: namespaces are listed
+                // separately only without tenancy, and then only the Grants in the operator's
+                // namespace are applied.
                 Err(_) if !is_needed => continue,
                 listed => listed.context("list grants")?,
             };
@@ -272,9 +273,9 @@ impl Grants {
         let generation = object.metadata.generation;
         let namespace = object.namespace().unwrap_or_default();
         // Do not overwrite the status of a `Grant` that this operator ignores, because the operator
-        // of another Helm release may have written that status. The exception is a grant that this
-        // operator applied earlier. There are two signs of that: the brokers still have the grant,
-        // or the status lists full topic or group names, as it does for a tenant's grant.
+        // of another Helm release may own it. Make an exception if this operator applied the grant
+        // earlier. In that case the brokers still have the grant, or the status lists topics or
+        // groups, which it does only for a tenant's grant.
         let was_ours = was_known || !before.topics.is_empty() || !before.groups.is_empty();
         let is_settled = before
             .conditions

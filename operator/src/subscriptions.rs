@@ -43,8 +43,8 @@ const AT_ONCE: usize = 8;
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long to wait after a change, so that further changes are handled in the same pass.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// The operator's last reading of a group's state from the brokers becomes stale after a configured
-/// time. The objects are reconciled again this long after that time.
+/// An observation of a group becomes stale after `observation_age`. The next reconciliation is
+/// scheduled this much later, so that it finds the observation already stale.
 const MOMENT: Duration = Duration::from_millis(50);
 /// The backoff between reconciliations while any object has a problem that may resolve by itself.
 const AGAIN: RetryPolicy = RetryPolicy {
@@ -335,9 +335,8 @@ async fn tell(
         .status
         .iter()
         .flat_map(|status| &status.conditions);
-    // Do not overwrite the status of an object that this operator ignores, unless this operator
-    // wrote that status. Any other status was written by the operator of another Helm release,
-    // which manages the object.
+    // The operator of another Helm release may manage an object that this operator ignores. Keep
+    // the object's status, unless this operator wrote it.
     if is_ignored
         && !entry.was_served
         && conditions.any(|condition| condition.reason != NOT_A_TENANT)

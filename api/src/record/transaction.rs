@@ -11,8 +11,8 @@ use uuid::Uuid;
 const ATTRIBUTES_AT: usize = 22;
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
-/// The prefix of the synthetic producer ids that are used for transaction markers. A log tracks the
-/// latest markers of each Kafka producer under such an id.
+/// The prefix of synthetic producer ids. A log tracks each Kafka producer's latest transaction
+/// markers under such an id, separately from the producer's records.
 const MARKERS: u128 = 0x6b61_666b_6100_0001 << 64;
 
 /// A Kafka producer's id and epoch.
@@ -63,12 +63,13 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// Returns the marker as a batch to append. If the marker has a transaction number, the log
-    /// tracks the batch like a batch of an idempotent producer, and uses that number as the
-    /// sequence number.
+    /// Returns the marker as a batch to append. If the marker has a transaction number, that number
+    /// becomes the batch's sequence number. The log then tracks the batch like that of an
+    /// idempotent producer.
     pub fn batch(&self, timestamp_ms: i64) -> Batch {
-        // The key and the value both begin with a version number. The coordinator epoch in the
-        // value stays 0, because Pubsub uses transaction numbers instead.
+        // In Kafka's marker format, the key and the value both begin with a version number, which
+        // is 0. The value also has a coordinator epoch. It stays 0, because Pubsub uses transaction
+        // numbers instead.
         let key = [0, 0, 0, u8::from(self.commits)];
         let value = [0; 6];
         let mut writer = Writer::new(32);
@@ -174,8 +175,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns the tag set by [`Batch::verified`]. Valid only before the leader assigns the batch's
-    /// offsets.
+    /// Returns the transaction number that [`Batch::verified`] stored in the base offset field.
+    /// Valid only before the leader assigns the batch's offsets.
     pub fn verified_for(&self) -> Option<TransactionNumber> {
         u32::try_from(self.base_offset().checked_sub(1)?)
             .ok()

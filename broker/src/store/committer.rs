@@ -112,7 +112,7 @@ impl Committer {
         drop(logs);
 
         let started = Instant::now();
-        // A transaction that changed nothing is committed without a sync.
+        // SQLite skips the sync if the transaction changed nothing.
         let is_synced = sql.total_changes() != changes_before;
 
         // If this transaction truncates a log, increment `truncations` both before and after the
@@ -192,10 +192,10 @@ impl Committer {
                 log.rows.shrink_to(2 * log.rows.len());
             }
 
-            // Check whether the catalog may now have extents below the log start. That is possible
-            // if the log start has advanced. It is also possible if the replica has just got its
-            // first extents, because a flush can copy batches that were trimmed while they were in
-            // the head.
+            // Note the replica if the catalog may now have extents (ranges of batches in a segment)
+            // below the log start. That can happen when the log start advances. It can also happen
+            // when the replica gets its first extents, because a flush may copy batches that were
+            // already trimmed from the head.
             let has_start_moved = part.log_start > log.part.log_start;
             let had_no_extents = log.part.bytes == 0;
             if part.bytes > 0 && (has_start_moved || had_no_extents) {

@@ -119,9 +119,8 @@ fn remove_segments(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
         sync()?;
     }
     std::fs::remove_dir_all(&paths.segments).map_err(io("remove", &paths.segments))?;
-    // If a broker was started after an interrupted conversion, it has created an empty
-    // `pubsub.sqlite`. Remove that database's `-wal` and `-shm` files before the converted copy is
-    // renamed over it.
+    // A broker that started after an interrupted conversion has created an empty `pubsub.sqlite`.
+    // Remove its `-wal` and `-shm` files before the converted copy replaces it.
     remove(&paths.records, &["-wal", "-shm"])?;
     sync()?;
     std::fs::rename(&copy, &paths.records).map_err(io("rename", &copy))?;
@@ -135,8 +134,8 @@ fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), Op
         let shared = recover::for_reading(paths.clone(), current, &[])?;
         // Turn off the write-ahead log, which would double the disk space that the copy needs.
         copy.query_one("PRAGMA journal_mode=DELETE", [], |_| Ok(()))?;
-        // The statement that fills the table `part` is written for the current schema, so the table
-        // temporarily needs the current columns.
+        // The SQL that fills the table `part` expects the current schema. Temporarily add the
+        // columns that the older schema lacks.
         let mut added = ADDED_COLUMNS.to_vec();
         added.retain(|(table, _)| *table == "part");
         add_columns(&copy, &added)?;

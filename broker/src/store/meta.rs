@@ -44,11 +44,12 @@ impl std::fmt::Debug for MetaStore {
 }
 
 impl MetaStore {
-    /// Creates the store from both copies of the election state, and records this startup by
-    /// incrementing and syncing `hard.boot`.
+    /// Creates the store from both copies of the election state. Counts this startup by
+    /// incrementing `hard.boot`, and syncs the result.
     ///
     /// `hard` is the newer of the two stored states, or the initial state of a new volume.
-    /// `counted` is the boot count in `pubsub.sqlite`, and is synced together with `hard`.
+    /// `counted` is the number of startups recorded in `pubsub.sqlite`, and is saved together with
+    /// `hard`.
     pub(super) fn start(
         copies: Copies,
         paths: Paths,
@@ -219,8 +220,8 @@ impl MetaStore {
         self.watched(kept)
     }
 
-    /// Checkpoints and restarts the write-ahead log, so that it does not grow. Any number of writes
-    /// then need no more disk space than a single write.
+    /// Checkpoints the write-ahead log and restarts it from its beginning. The next write reuses
+    /// the same disk space, so the log does not grow.
     fn reuse_log(&self) -> Result<(), StoreError> {
         for file in &self.files {
             if !checkpoint::restart_log(&file.connection)? {
@@ -270,9 +271,9 @@ fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
         ));
     }
     let place = |hard: &Hard| hard.accepted.as_ref().map(|image| image.at);
-    // Within one epoch, a vote may change in one case: a broker that voted for a losing candidate
-    // transfers its vote to the winner when the winner contacts it. An epoch has only one winner,
-    // so the vote can no longer change once this broker has accepted metadata from that epoch.
+    // A vote may change within an epoch in only one case: a broker that voted for a losing
+    // candidate switches to the winner. Accepting an image from the epoch shows that the winner is
+    // known. An epoch has only one winner, so the vote is final from then on.
     let settled = new.voted_for.is_none() || place(old).is_some_and(|at| at.epoch == old.epoch);
     let same = match (old.voted_for, new.voted_for) {
         // The old vote was stored without the candidate's storage id, so compare only the broker

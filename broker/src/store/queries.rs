@@ -160,11 +160,11 @@ impl Store {
     }
 }
 
-/// Finds the part of the log that a timestamp search must read next, and returns its offsets,
-/// limited to `offsets`. The part is either one batch in the head, or one extent (a range of
-/// consecutive batches in a segment). Each part has an upper bound on its timestamps. For
-/// `AtOrAfter`, the first part whose bound is at least the given time is chosen. For `Greatest`,
-/// the part with the highest bound is chosen.
+/// Returns the offsets that a timestamp search must read next, limited to `offsets`. They cover
+/// either one batch in the head or one extent (consecutive batches in a segment).
+///
+/// Every batch and extent has an upper bound on its timestamps. `AtOrAfter` selects the first whose
+/// bound is at least the given time. `Greatest` selects the one with the highest bound.
 fn span(
     shared: &Shared,
     sql: &Connection,

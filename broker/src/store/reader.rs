@@ -27,7 +27,7 @@ const STEP_BYTES_MAX: u64 = 1 << 20;
 pub(crate) enum Form {
     /// The batches exactly as they are stored. This form is sent to other replicas.
     Stored,
-    /// Uncompressed and without placeholders for removed records, for consumers.
+    /// For consumers: uncompressed, and without placeholders for removed records.
     Plain,
 }
 
@@ -127,8 +127,8 @@ impl Readers {
         .await
     }
 
-    /// Returns the rows that `page` requests, if all of them are in the head and can be decoded
-    /// cheaply enough for the calling task to do it. Otherwise returns `None`.
+    /// Returns the rows that `page` requests, if all are in the head and are cheap enough to decode
+    /// without a blocking thread. Otherwise returns `None`.
     fn few_head_rows(&self, page: &Page) -> Option<Vec<Row>> {
         let logs = self.shared.logs();
         let log = logs
@@ -153,8 +153,8 @@ struct Page {
     partition: TopicPartition,
     wanted: Range<Offset>,
     form: Form,
-    /// If set, batches that this view hides from consumers (transaction markers and aborted
-    /// records) are skipped.
+    /// If set, the read skips transaction markers and aborted records, which it identifies through
+    /// this snapshot of the replica's state.
     view: Option<ReplicaView>,
     bytes_max: usize,
     bytes: usize,

@@ -2,10 +2,9 @@
 //! assigned partition. This module does no IO, so the caller must look up the offset for a start
 //! position such as "latest".
 //!
-//! If a partition is assigned to the same consumer again, the consumer continues at its previous
-//! position, so that renewing a membership skips no unread record. The exception is when another
-//! client has changed the group's committed offset in the meantime. The consumer then resumes from
-//! that committed offset.
+//! A consumer that is assigned the same partition again continues at its previous position, so
+//! renewing a membership skips no record. However, if another client has changed the group's
+//! committed offset meanwhile, the consumer resumes from that offset.
 
 use super::config::{ConsumerConfig, Start};
 use pubsub_api::ids::{Offset, TopicId};
@@ -64,10 +63,9 @@ pub(super) enum Beginning {
 }
 
 impl Beginning {
-    /// If `since` is given, replaces `Latest` with `Since(since)`. `since` is a time in
-    /// milliseconds since 1970, normally the time at which the consumer was created. A consumer
-    /// that begins to read a partition later than that would otherwise miss the records published
-    /// in between.
+    /// If `since` is given, replaces `Latest` with `Since(since)`. `since` is normally the
+    /// consumer's creation time, in milliseconds since 1970. The consumer then gets the records
+    /// published after that time, even if it starts reading the partition later.
     pub(super) fn late(self, since: Option<i64>) -> Self {
         match (self, since) {
             (Self::Latest, Some(ms)) => Self::Since(ms),
@@ -122,10 +120,9 @@ impl Places {
         if place.is_some_and(|place| !self.grouped || known(place)) {
             return Beginning::Kept;
         }
-        // A consumer that commits its start position applies the configured start position only if
-        // the group has no committed offset. For any other consumer (`commit_start` is false, or it
-        // has no group), the configured start position overrides a committed offset when the
-        // consumer first subscribes.
+        // For a group member with `commit_start`, the group's committed offset overrides the
+        // configured start position. For any other consumer, the configured start position wins
+        // when the consumer first subscribes.
         let first = first && (!self.keeps_starts() || has_no_position(given));
         let open = place.is_none() && (first || (self.grouped && has_no_position(given)));
         match self.start {
@@ -138,9 +135,9 @@ impl Places {
             | Start::Timestamp(_)
             | Start::Offset(_)
             | Start::Earliest => {
-                // A consumer without a group gets a new partition after it has subscribed only if
-                // the partition was just created. Read such a partition from offset 0, because all
-                // its records were published after the consumer started.
+                // This consumer has a new partition. If it has no group and subscribed earlier, the
+                // partition must just have been created. All of its records are then newer than the
+                // consumer, so read from offset 0.
                 Beginning::At(if first || self.grouped {
                     behind(given.committed)
                 } else {
@@ -151,14 +148,14 @@ impl Places {
     }
 
     /// Returns whether this consumer is a group member with `commit_start` enabled. Such a member
-    /// resumes at the group's committed offset if there is one, and otherwise commits its own start
+    /// resumes at the group's committed offset. If there is none, it commits its own start
     /// position.
     fn keeps_starts(&self) -> bool {
         self.grouped && self.commit_start
     }
 
-    /// Returns the offset at which reading resumes in a newly assigned partition, if the group's
-    /// committed offset overrides the configured start position. Otherwise returns `None`.
+    /// Returns the offset after the group's committed offset, if that overrides the configured
+    /// start position in a newly assigned partition. Otherwise returns `None`.
     pub(super) fn resumes(&self, given: &SubscribedPartition) -> Option<Offset> {
         let new = !self.by_partition.contains_key(&given.partition);
         let passed_over =
@@ -166,7 +163,8 @@ impl Places {
         (new && passed_over).then(|| behind(given.committed))
     }
 
-    /// Starts reading a partition at the offset `at`, or else at this consumer's previous position.
+    /// Starts reading a partition at the offset `at`. If `at` is `None`, continues from this
+    /// consumer's previous position in the partition.
     pub(super) fn begin(&mut self, given: &SubscribedPartition, at: Option<Offset>) {
         let committed = given.committed;
         let keeps_starts = self.keeps_starts();
@@ -175,13 +173,14 @@ impl Places {
         if at.is_some() {
             *place = fresh;
         } else if place.committed != committed {
-            // The consumer is keeping its position, so the group's new committed offset came from
-            // this consumer's own last commit. That commit succeeded, but its response was lost.
+            // The group's committed offset has changed. If another client had changed it, `at`
+            // would be set. So it comes from this consumer's last commit, which succeeded although
+            // its response was lost.
             place.committed(committed);
         }
-        // A start position of `Latest`, `Timestamp` or `Offset` must be committed, in case another
-        // member takes over the partition. That member would otherwise look up a different offset
-        // for `Latest` or `Timestamp`, and would ignore `Offset`.
+        // Commit a start position of `Latest`, `Timestamp` or `Offset`, in case another member
+        // takes over the partition. Without a committed offset, that member would resolve `Latest`
+        // or `Timestamp` again, possibly to a different offset. It would ignore `Offset`.
         let moves = matches!(
             self.start,
             Start::Latest | Start::Timestamp(_) | Start::Offset(_)
@@ -214,8 +213,7 @@ impl Places {
     }
 
     /// Processes the records of a poll that began at [`Self::next`], and advances the position past
-    /// them. Returns the records to pass to the application, in order and without any that were
-    /// already returned.
+    /// them. Returns them in order, omitting any that the application has already received.
     pub(super) fn hand_out(
         &mut self,
         partition: u32,
@@ -354,8 +352,8 @@ mod tests {
         })
     }
 
-    /// Returns the positions of a group member that was assigned partition 0 with the committed
-    /// offset `committed`, and has since passed all records below `end` to the application.
+    /// Returns the positions of a group member that owns partition 0. The member started after the
+    /// committed offset `committed`, and has returned all records below `end` to the application.
     fn reading(committed: i64, end: Offset) -> Places {
         let mut places = member(Start::Committed);
         places.begin(&given(committed), Some(behind(committed)));

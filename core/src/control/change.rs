@@ -80,8 +80,8 @@ pub(super) fn changed(
     })
 }
 
-/// Returns the replica that should lead: the first in-sync replica whose broker is active (alive
-/// and not draining) and is not in `without`.
+/// Returns the first in-sync replica that can become leader. Its broker must be alive, not
+/// draining, and not in `without`.
 pub(super) fn candidate(
     image: &Image,
     entry: &PartitionEntry,

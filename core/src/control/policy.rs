@@ -340,10 +340,9 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
 
     // Remove dead brokers from the new ISR if it is large enough without them.
     //
-    // A broker may have been fenced while this request was in flight, and kept in the ISR only to
-    // maintain the minimum size. A leader that receives no publishes would never request that
-    // broker's removal. The leader would then be unable to confirm its leadership, because the dead
-    // ISR member does not respond.
+    // A broker may have been fenced while this request was in flight, but kept in the ISR to
+    // maintain the minimum size. An idle leader would never request its removal. That leader could
+    // then never confirm its leadership, which needs a response from every ISR member.
     for id in &entry.isr {
         let is_dead = !image.is_alive(*id) && *id != request.leader;
         if is_dead && isr.len() > floor {
@@ -356,11 +355,11 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .filter(|_| isr.len() < size(config.min_isr));
 
     // Increment `part_epoch`, the version of the partition's entry, even if the ISR is unchanged.
-    // That makes the leader's earlier requests invalid.
+    // That invalidates the leader's earlier requests.
     //
-    // A leader relies on this to withdraw its request to add a replica that has stopped responding.
-    // Otherwise a delayed copy of the withdrawn request could add the replica to the ISR when the
-    // leader no longer waits for that replica's acknowledgments.
+    // A leader uses this to withdraw its request to add a replica that has stopped responding. It
+    // then stops waiting for that replica's acknowledgments, so a delayed copy of the withdrawn
+    // request must not add the replica to the ISR.
     let part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition: request.partition,

@@ -16,11 +16,11 @@ use std::ops::ControlFlow;
 /// The feature level that every running broker must support. Release 0.3.0 introduced it.
 const PEER_LEVEL_MIN: u16 = 8;
 /// After this process has been registered for this many milliseconds, it no longer exits when it
-/// meets a registered broker of an outdated release.
+/// detects a registered broker of an outdated release.
 ///
 /// A starting process learns of all running brokers within a few rounds of gossip. An outdated
-/// broker that appears later must have been cut off from the cluster, and its return must not make
-/// all other brokers exit.
+/// broker that appears later was therefore cut off from the cluster. Its return must not make all
+/// other brokers exit.
 const ESTABLISHED_AFTER_MS: Mono = 30_000;
 
 impl Control {
@@ -79,11 +79,11 @@ fn outdated_process(from: BrokerId, message: &Message) -> Option<(BrokerId, RunI
         return is_outdated.then_some((registration.id, registration.run_id));
     }
 
-    // A process that is already registered sends no registration with its versions. It can be
-    // recognized as outdated because its gossip entry has no `founders` field.
+    // A process that is already registered does not send its versions again. Detect an outdated one
+    // by its gossip entry, which has no `founders` field.
     //
-    // Check only the sender's own entry. Other entries may describe stopped processes, and an
-    // outdated broker also drops the field from the entries that it forwards.
+    // Check only the sender's own entry. Other entries may describe stopped processes, or may have
+    // lost the field when an outdated broker forwarded them.
     let Message::Gossip(gossip) = message else {
         return None;
     };

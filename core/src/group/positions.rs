@@ -1,6 +1,6 @@
 //! The committed offsets of readers. A *reader* is a group, a consumer without a group, or an
-//! anonymous client. A *position* is the key of a committed offset: its reader, topic and
-//! partition.
+//! anonymous client. Each committed offset is stored under a *position*, which consists of the
+//! reader, the topic and the partition.
 
 use super::Reader;
 use super::records::{Finished, Position, Record, of_position};
@@ -104,8 +104,8 @@ impl Positions {
         named.collect()
     }
 
-    /// Deletes each committed offset for whose reader and topic `gone` returns true. Returns the
-    /// tombstone records that write these deletions to the log.
+    /// Deletes the committed offsets for which `gone(reader, topic)` returns true. Returns the
+    /// tombstone records to append to the log.
     pub(super) fn forget(&mut self, gone: impl Fn(&Reader, TopicId) -> bool) -> Vec<Record> {
         let mut records = Vec::new();
         self.finished.retain(|position, _| {

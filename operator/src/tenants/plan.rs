@@ -16,8 +16,8 @@ use std::time::Duration;
 
 /// The owner name that marks a tenant on the brokers as managed by the operator.
 pub(super) const OWNER: &str = "pubsub-operator";
-/// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
-/// time is this old.
+/// If only `lastObserved` has changed, the status is rewritten only when the stored `lastObserved`
+/// is at least this old.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
 /// What to do for an object.
@@ -34,7 +34,8 @@ pub(super) enum Plan {
 pub(super) enum Verdict {
     /// The brokers enforce the spec.
     InForce(TenantDescription),
-    /// The brokers do not enforce the spec. `kept` is an earlier version that they still enforce.
+    /// The `Tenant` object's spec was rejected. `kept` is an earlier version of the tenant that the
+    /// brokers still enforce, if any.
     Refused {
         reason: &'static str,
         message: String,
@@ -136,9 +137,9 @@ fn wanted(object: &Tenant) -> Result<wire::Tenant, String> {
     Ok(tenant)
 }
 
-/// Returns whether a tenant on the brokers was created by the operator for a `Tenant` object that
-/// no longer exists. `declared` maps the name of each existing object to its prefix, or to `None`
-/// if the prefix is unknown.
+/// Returns whether a tenant on the brokers is obsolete. It is obsolete if the operator created it,
+/// and its `Tenant` object is gone or now has a different prefix. `declared` maps the name of each
+/// existing object to its prefix, or to `None` if the prefix is unknown.
 pub(super) fn is_obsolete(
     name: &str,
     tenant: &wire::Tenant,
@@ -280,9 +281,9 @@ fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
 /// Returns whether the new status `now` should be written to replace the status `before`. If only
 /// the usage has changed, the status is written at most once per `interval`.
 pub(super) fn is_due(before: &TenantStatus, now: &TenantStatus, interval: Duration) -> bool {
-    // Of the conditions, only a change to the first, `Ready`, causes an immediate write.
-    // `QuotaReached` is written only periodically, like usage, because it may change constantly for
-    // a tenant that is near a quota.
+    // Compare only the first condition, `Ready`, whose changes are written immediately.
+    // `QuotaReached` may change constantly for a tenant near a quota, so it is written only
+    // periodically, like usage.
     let facts = |status: &TenantStatus| {
         (
             status.prefix.clone(),

@@ -84,8 +84,7 @@ impl Load {
     }
 }
 
-/// The recorded requests and responses of a load on one partition, available after the load has
-/// stopped.
+/// The requests and responses that a `Load` recorded before it was stopped.
 #[derive(Debug)]
 pub struct Loaded {
     history: History,

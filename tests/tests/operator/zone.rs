@@ -1,4 +1,4 @@
-//! The init container that gives a broker its zone.
+//! Tests of the init container that looks up the zone of a broker's Kubernetes node.
 
 use super::space;
 use pubsub_tests::cluster::process::binary;

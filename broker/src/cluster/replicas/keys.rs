@@ -13,9 +13,8 @@ pub(super) struct FindKey {
 
 impl ReplicasHandle {
     /// Looks up an idempotency key in this broker's in-sync replicas. Returns the earlier use of
-    /// the key, if any, together with the version of the cluster metadata that was used to decide
-    /// which replicas are in sync. Returns `None` if this broker has not joined its cluster, or is
-    /// stopping.
+    /// the key, if any. Also returns the version of the image that determined which replicas are in
+    /// sync. Returns `None` if this broker has not joined its cluster, or is stopping.
     pub(crate) async fn find_key(&self, key: KeyHash) -> Option<(Option<KeyUse>, At)> {
         let (reply, found) = oneshot::channel();
         let message = ToReplicas::FindKey(FindKey { key, reply });

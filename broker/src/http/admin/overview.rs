@@ -204,9 +204,9 @@ impl Health {
     }
 }
 
-/// Returns a warning for each broker whose absence leaves partitions without a leader. This happens
-/// when the remaining in-sync replicas of a partition have restarted. They must compare their logs
-/// with the absent broker's log before any of them can become the leader.
+/// Returns a warning for each broker that is down and that leaderless partitions are waiting for. A
+/// partition waits if its other in-sync replicas have all restarted. Those replicas cannot lead
+/// until they have compared their logs with that broker's log.
 fn awaited_brokers(image: &Image) -> impl Iterator<Item = String> {
     let mut awaited = BTreeMap::<BrokerId, usize>::new();
     for (_, _, entry) in image.partitions() {

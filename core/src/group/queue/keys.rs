@@ -33,8 +33,9 @@ pub(super) struct Key {
 }
 
 /// A partition's priority for delivering the next record of a key. If several partitions have
-/// records with the key, the partition with the lowest value goes first. `Open` sorts lowest,
-/// followed by the oldest timestamp.
+/// records with the key, the lowest `Claim` wins. `Open` is lowest, and means that the partition
+/// has delivered a record with the key that is not finished. Among the others, the oldest timestamp
+/// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Open,
@@ -65,8 +66,9 @@ impl Queue {
         self.touched.push(key);
     }
 
-    /// Removes a record from the records that are ready for delivery (`free`), and increments its
-    /// key's count of open records. Returns the key's hash, or `None` if the record has no key.
+    /// Marks a record that was ready for delivery (`free`) as delivered, and increments its key's
+    /// count of delivered but unfinished records. Returns the key's hash, or `None` if the record
+    /// has no key.
     pub(super) fn take_free(&mut self, offset: Offset) -> Option<u64> {
         let key = self.free.remove(&offset).flatten()?.key;
         self.keys.get_mut(&key)?.free = None;
@@ -84,8 +86,8 @@ impl Queue {
         self.promote(key);
     }
 
-    /// Returns the offset of the newest known record that waits for the record at `offset`, because
-    /// both have the same key. The record at `offset` must be open (delivered but not finished).
+    /// Returns the offset of the newest known record that is blocked by the record at `offset`,
+    /// which has the same key. The record at `offset` must be open (delivered but not finished).
     pub(super) fn successor(&self, offset: Offset) -> Option<Offset> {
         let key = self.open.get(&offset)?.key?;
         self.keys.get(&key)?.held.back().map(|(offset, _)| *offset)
@@ -117,8 +119,8 @@ impl Queue {
         self.keys.remove(&key);
     }
 
-    /// Holds back the record of a key that was ready for delivery, by moving it from `free` to the
-    /// front of the key's `held` records.
+    /// If a record with `key` is ready for delivery, makes that record wait again. It moves from
+    /// `free` to the front of the key's `held` records.
     fn demote(&mut self, key: u64) {
         let Some(records) = self.keys.get_mut(&key) else {
             return;
@@ -158,9 +160,9 @@ impl Queue {
 pub(in crate::group) struct KeyOrder(BTreeSet<(u64, u32)>);
 
 impl KeyOrder {
-    /// Ensures that, for each key, only the partition with the key's oldest record has a record
-    /// ready for delivery. While a record with the key is delivered but not finished, no partition
-    /// has a record with that key ready.
+    /// Ensures that each key has at most one record ready for delivery, in the partition that holds
+    /// the key's oldest record. A key has no ready record while one of its records is delivered but
+    /// not finished.
     pub(in crate::group) fn settle(&mut self, queues: &mut BTreeMap<u32, Queue>) {
         if queues.len() < 2 {
             return queues.values_mut().for_each(|queue| queue.touched.clear());

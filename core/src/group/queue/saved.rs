@@ -60,8 +60,8 @@ impl Queue {
     /// as finished. Attempt counts are imported only if this queue has no stored state yet.
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
         let is_new = !self.is_logged();
-        // Reset the scan first, which discards the records that wait behind a job with the same
-        // key. Otherwise closing a job below would unblock the next of those records.
+        // Reset the scan first, to forget the records that wait behind a job with the same key.
+        // Otherwise, closing that job below would make the next waiting record ready for delivery.
         self.reset_peek();
         for (first, end) in acknowledged(saved) {
             let open: Vec<Offset> = self
