@@ -16,8 +16,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The default time that a broker waits before it creates a new cluster, in milliseconds. The delay
-/// lets any brokers that are already running register with the discovery service. They register
-/// every 8 to 12 seconds, and the delay allows for one failed attempt.
+/// gives the brokers of an existing cluster time to register with the discovery service. They
+/// register every 8 to 12 seconds, and the delay allows for one failed attempt.
 const BOOTSTRAP_DELAY_MS: u64 = 20_000;
 
 /// One broker of a Pubsub cluster.
@@ -240,8 +240,9 @@ pub struct Config {
     pub discovery_url: Option<String>,
     /// The initial voters of a new cluster.
     pub voters: Option<Vec<BrokerId>>,
-    /// If this broker is the only initial voter, how long it waits before it creates a cluster, in
-    /// milliseconds. The wait starts with the first response from the discovery service.
+    /// How long this broker waits before it creates a cluster, in milliseconds. It applies only if
+    /// this broker is the only initial voter. The wait starts with the first response from the
+    /// discovery service.
     pub bootstrap_delay_ms: u64,
     /// The directory in which the broker stores all of its data (its volume).
     pub data_dir: PathBuf,

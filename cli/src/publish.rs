@@ -391,9 +391,9 @@ async fn stream(
     stop: &Notify,
 ) -> Result<(), Failure> {
     let (tickets, mut outcomes) = mpsc::channel(TICKETS_MAX);
-    // If a record fails to publish, `try_join!` stops feeding further lines immediately. An invalid
-    // input line is instead returned inside `Ok`, so that the records from earlier lines are still
-    // published and counted.
+    // A failed publish makes `try_join!` stop reading input immediately. An invalid input line must
+    // not have that effect, because the earlier lines must still be published and counted. Its
+    // error is therefore wrapped in `Ok`.
     let feeding = async {
         tokio::select! {
             biased;

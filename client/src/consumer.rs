@@ -31,8 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The client's timeout for a long-poll request is this much longer than the time that the broker
-/// is asked to wait for records.
+/// The extra time that the client's timeout for a long poll allows beyond the broker's wait for
+/// records.
 const ANSWER_SLACK: Duration = Duration::from_secs(3);
 /// How often a group member checks its assignment, so that it reacts within a second when another
 /// member joins or leaves.
@@ -40,13 +40,12 @@ const SHARE_EVERY: Duration = Duration::from_millis(500);
 /// How often a consumer without a group checks whether partitions were added or the topic was
 /// recreated.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum total size, in bytes, of the poll responses that are buffered until the caller reads
-/// them. The limit is divided among the assigned partitions, but a response may exceed its share in
-/// order to hold one record.
+/// The maximum total size of the buffered poll responses, in bytes. The limit is divided among the
+/// assigned partitions. A response may exceed its share if a single record is larger than that.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// If a poll is rejected because its topic, partition or offset does not exist, the poll is retried
-/// on other brokers. It fails only after at least this many rejections. A single rejection may come
-/// from a lagging broker that does not yet know about the topic, partition or offset.
+/// The minimum number of rejections before a poll fails because its topic, partition or offset does
+/// not exist. Until then, the poll is retried on other brokers, because the rejecting broker may
+/// only be lagging.
 const REFUSALS_MIN: usize = 3;
 
 /// Reads one topic. Created by [`crate::Client::consumer`].
@@ -55,16 +54,16 @@ pub struct Consumer {
     config: ConsumerConfig,
     reader: Reader,
     places: Places,
-    /// For each partition in which the group's committed offset overrode the configured start
-    /// position, the offset at which reading resumed.
+    /// The offset at which reading resumed, for each partition in which the group's committed
+    /// offset overrode the configured start position.
     resumed: BTreeMap<u32, Offset>,
     assigned: Vec<u32>,
     in_flight: InFlight,
     /// When `poll` last returned to the caller.
     returned_at: Instant,
-    /// The partitions for which one poll error has already been ignored, because the poll failed
-    /// while the application was processing records. A successful poll removes the partition from
-    /// this set.
+    /// The partitions for which one possibly outdated poll error has been ignored. An error may be
+    /// outdated if the poll failed while the application was processing records. A successful poll
+    /// removes its partition from this set.
     missed: BTreeSet<u32>,
     /// Renews the session while the caller processes records.
     heartbeat: Heartbeat,
@@ -75,8 +74,8 @@ pub struct Consumer {
     put_off: Vec<u32>,
     subscribed_at: Instant,
     session: Duration,
-    /// Whether partitions have been removed from this consumer's assignment, and the consumer has
-    /// not yet confirmed to the group coordinator that it stopped reading them.
+    /// Whether this consumer has lost partitions, but has not yet confirmed to the coordinator that
+    /// it stopped reading them.
     releasing: bool,
     refusals: usize,
 }
@@ -127,9 +126,9 @@ impl Consumer {
         self.places.next(partition)
     }
 
-    /// Returns the offsets, by partition, at which the group resumed although
-    /// [`ConsumerConfig::start`] specifies another position. That setting applies only to
-    /// partitions without a committed offset.
+    /// Returns the offset at which reading resumed, for each partition in which the group's
+    /// committed offset overrode [`ConsumerConfig::start`]. That setting applies only to partitions
+    /// without a committed offset.
     pub fn resumed(&self) -> &BTreeMap<u32, Offset> {
         &self.resumed
     }
@@ -242,9 +241,9 @@ impl Consumer {
                     }
                     return Ok(self.take(partition, polled, &answer));
                 }
-                // This request started before `poll` last returned, so it may have failed while the
-                // application was processing records, and the error may be out of date. Ignore the
-                // first such error for each partition. A second one is reported.
+                // This request started before `poll` last returned. It may have failed while the
+                // application was processing records, so the error may be out of date. Ignore the
+                // first such error for each partition, and report the second.
                 Err(CallError::Unavailable { .. })
                     if asked_at < self.returned_at && self.missed.insert(partition) => {}
                 Err(error) => self.refused(error).await?,
@@ -294,8 +293,8 @@ impl Consumer {
             .await
     }
 
-    /// Commits the start position in partitions where the group has no committed offset, so that a
-    /// member that takes over starts at the same position.
+    /// Commits the start position in each partition that has no committed offset. A member that
+    /// takes over the partition then starts at the same position.
     async fn commit_starts(&mut self) -> Result<(), ConsumeError> {
         for (partition, offset) in self.places.unkept_starts() {
             match self.commit_at(partition, offset).await {
@@ -355,9 +354,9 @@ impl Consumer {
         self.releasing || (shares && Instant::now() >= self.renewal_at())
     }
 
-    /// Returns the time at which to request the partition assignment again. Each such request also
-    /// retries the start offset lookup for the partitions in `put_off`, which delays reading from
-    /// all other partitions. The interval is therefore longer while `put_off` is not empty.
+    /// Returns when to request the partition assignment again. Each such request also repeats the
+    /// failed start offset lookups of the partitions in `put_off`. Those lookups delay reading from
+    /// all other partitions, so the interval is longer while `put_off` is not empty.
     fn renewal_at(&self) -> Instant {
         let put_off = if self.put_off.is_empty() {
             Duration::ZERO

@@ -23,8 +23,8 @@ impl Client {
         topic: &str,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<ReadRecord>, CallError> {
-        // Check the length here, because a much longer key would not fit into a URL and no broker
-        // could report the error.
+        // Check the key's length in the client. A key far above the limit would not fit into a URL,
+        // so no broker could return the proper error.
         check_key(key.as_ref()).map_err(|detail| CallError::Refused {
             broker: String::new(),
             problem: Box::new(Problem::of(ProblemCode::ValidationFailed, detail)),

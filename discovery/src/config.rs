@@ -57,8 +57,8 @@ pub struct Config {
     /// The secret that signs the address updates sent to brokers, and authenticates the brokers'
     /// registrations. Without a secret, the service listens only on loopback.
     pub secret: Option<PeerSecret>,
-    /// If true, the service uses only TLS to send the brokers' addresses, both when it pushes them
-    /// to brokers and when it responds to requests.
+    /// Whether the service requires TLS, both for its address updates to brokers and for incoming
+    /// requests. Probes and metrics are exempt.
     pub tls_only: bool,
     /// The founding voters of a new cluster, which the service sends to brokers.
     pub genesis_voters: Option<Vec<BrokerId>>,

@@ -99,9 +99,9 @@ pub fn jittered(usual: Duration, chance: f64) -> Duration {
     usual.mul_f64(2.0 / 3.0 + chance.clamp(0.0, 1.0) * 2.0 / 3.0)
 }
 
-/// Returns when an object should be reconciled next. Normally that is after `wait`. If the last
-/// observation of the brokers becomes stale earlier, at `stale_at`, that time is returned instead,
-/// so that the object's status reports the staleness promptly.
+/// Returns when an object should be reconciled next: after `wait`, or at `stale_at` if that is
+/// earlier and still in the future. `stale_at` is when the last observation of the brokers becomes
+/// stale, which the object's status must report promptly.
 pub fn next_poll(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
     let usual = now + wait;
     stale_at

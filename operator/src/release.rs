@@ -1,10 +1,9 @@
 //! Removes the operator's finalizer from all objects, so that they can be deleted without an
-//! operator. It also marks the objects as unmanaged in their status.
+//! operator. Also marks the objects as unmanaged in their status.
 //!
 //! An administrator runs this as a command before uninstalling the operator. The operator also runs
-//! it when its own namespace is deleted. Kubernetes deletes a namespace's pods first, so no
-//! operator would be left to remove the finalizers, and the deletion of the namespace would never
-//! finish.
+//! it when its own namespace is deleted, because Kubernetes deletes the namespace's pods first.
+//! Without an operator to remove the finalizers, the deletion of the namespace would never finish.
 
 use crate::config::{Installation, Watched};
 use crate::controller::watch::Kind;
@@ -29,11 +28,10 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 /// How long the `release` command holds the Lease. This keeps a running operator inactive until it
-/// has been uninstalled. If that operator got the Lease back earlier, it would add the finalizers
-/// again.
+/// is uninstalled. Otherwise that operator would add the finalizers again.
 ///
-/// The Lease records the service account of the operator that it blocks. An operator of a later
-/// installation has a different account, and may therefore take the Lease immediately.
+/// The Lease names the service account of the blocked operator. An operator of a later installation
+/// has a different account, and may therefore take the Lease immediately.
 const HELD_OFF: Duration = Duration::from_secs(120);
 /// How long a running operator may take to notice that it lost the Lease. Its renewal interval is
 /// shorter than this.
@@ -171,8 +169,8 @@ async fn release_all(
             .buffer_unordered(WRITES_AT_ONCE)
             .collect()
             .await;
-        // Check for errors only after all writes for this page have finished. One failed write
-        // therefore does not keep the other objects on the page from losing their finalizers.
+        // Check for errors only after all writes for this page have finished. If one write fails,
+        // the finalizers of the other objects on the page are still removed.
         for done in ended {
             released += u32::from(done?);
         }
@@ -277,10 +275,10 @@ fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     (compare(Some(before), &last) != Differs::None).then_some(last)
 }
 
-/// Returns whether an error code from listing Topics means that there are no Topics left to list. A
-/// 403 for one namespace occurs when the namespace was deleted, together with the Role that granted
-/// access. A 404 occurs when the CRD was deleted, together with all Topics. These errors must not
-/// stop the removal of finalizers in other namespaces.
+/// Returns whether an error code from listing Topics means that no Topics are left. Deleting a
+/// namespace also deletes the Role that granted access, which causes a 403. Deleting the CRD also
+/// deletes all Topics, and causes a 404. These errors must not stop the removal of finalizers in
+/// other namespaces.
 fn is_gone(code: u16, namespace: Option<&str>) -> bool {
     code == 404 || code == 403 && namespace.is_some()
 }
@@ -394,9 +392,9 @@ mod tests {
                 true,
             ),
             ((StatusCode::FORBIDDEN, because("Other")), false),
-            // None of the remaining responses means that the namespace is being deleted: no
-            // permission to create a Lease (403), a Lease that already exists (409), and a
-            // successful creation.
+            // The remaining responses do not mean that the namespace is being deleted. They are a
+            // denied permission to create a Lease (403), an existing Lease (409), and a successful
+            // creation.
             (refusal(403), false),
             (refusal(409), false),
             (

@@ -51,8 +51,8 @@ pub struct ServiceAccounts {
 }
 
 impl ServiceAccounts {
-    /// Creates a list that contains every existing account that was created before
-    /// `complete_before_ms`, in milliseconds since 1970.
+    /// Creates a list of accounts. `uids` must include all accounts that still exist and were
+    /// created before `complete_before_ms`, in milliseconds since 1970.
     pub fn new(uids: BTreeSet<String>, complete_before_ms: i64) -> Self {
         Self {
             uids,
@@ -61,7 +61,7 @@ impl ServiceAccounts {
     }
 }
 
-/// A token's claims about its service account, other than the name.
+/// The claims in a service account token, apart from the account's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccountToken {
@@ -78,9 +78,9 @@ impl AccountToken {
 }
 
 impl AccountKeys {
-    /// Returns whether a token is revoked because its service account `namespace/name` has been
-    /// deleted. A token that was issued after the list of accounts was compiled is never revoked,
-    /// because its account may be too new to be listed.
+    /// Returns whether a token is revoked because its service account has been deleted. `account`
+    /// is `namespace/name`. A token that is newer than the list of accounts is never revoked,
+    /// because its account may not be listed yet.
     pub fn revokes(&self, account: &str, token: &AccountToken) -> bool {
         let listed = account
             .split_once('/')

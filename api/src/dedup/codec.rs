@@ -1,6 +1,6 @@
-//! The binary encoding of deduplication receipts, which record that a publish with an idempotency
-//! key was appended. The encoding is used between brokers and on disk.
-//! `docs/internals/record-batch.md` specifies it.
+//! The binary encoding of deduplication receipts. A receipt records that a publish with an
+//! idempotency key was appended. The encoding is used between brokers and on disk, and is specified
+//! in `docs/internals/record-batch.md`.
 
 use super::{KeyHash, KeyUse, Layout, Receipt, Receipts};
 use crate::ids::TopicId;

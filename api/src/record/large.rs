@@ -65,9 +65,9 @@ pub fn check_record_size(
 /// Encodes the text value of a Kafka record as a JSON string. Escaping can make the text up to six
 /// times larger.
 ///
-/// Returns `None` if the string does not fit into a batch together with `beside` bytes of key and
-/// headers, and with the headers that dead-lettering adds. The higher size limit of large batches
-/// applies only if the text exceeds the default record limit before escaping.
+/// Returns `None` if the string does not fit into a batch. The batch must also have space for
+/// `beside` bytes of key and headers, and for dead-letter headers. The limit for large batches
+/// applies only if the unescaped text exceeds the default record limit.
 pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     const DEAD_LETTER_BYTES: usize = 64 << 10;
     let is_large = text.len() > RECORD_BYTES_MAX;

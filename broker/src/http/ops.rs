@@ -1,4 +1,4 @@
-//! Routes for operators: probes, counters and metrics.
+//! Routes for monitoring: probes, counters and metrics.
 
 use crate::http::admin::overview::Health;
 use crate::http::serve::call::{accepts, header_text};

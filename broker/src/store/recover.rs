@@ -60,8 +60,8 @@ pub(super) fn load_verified(
     }
     let (logs, found) = load(&sql, visit)?;
 
-    // The digest checked below shows only that something in the file is corrupt, whereas these
-    // checks show where. They also find corruption that occurred before the file had checksums.
+    // Check each log and segment before the digest, because a digest mismatch does not show where
+    // the corruption is. These checks also find corruption from before the file had checksums.
     for (partition, log) in &logs {
         check_log(&sql, *partition, log)?;
     }
@@ -121,8 +121,8 @@ fn load(
     Ok((logs, found))
 }
 
-/// Loads the logs, segment locations and encryption keys of a volume, so that its records can be
-/// read without starting a broker, for example to inspect or downgrade the volume.
+/// Loads a volume's logs, segment locations and encryption keys without starting a broker. This is
+/// enough to read the records, for example to inspect or downgrade the volume.
 pub(super) fn for_reading(
     paths: Paths,
     sql: &Connection,
@@ -162,8 +162,8 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> rusqlite::Result<Ve
 }
 
 /// Checks that a log's extents and head batches cover all offsets from the log start to the log end
-/// without a gap. Also checks that the sizes of the extents add up to the total in the replica's
-/// row.
+/// without a gap. An extent is a run of consecutive batches in one segment. Also checks that the
+/// extents' sizes add up to the total that is stored for the replica.
 fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(), StoreError> {
     let misfit = |detail: String| Err(StoreError::Misfit { partition, detail });
     let log_start = log.part.log_start;

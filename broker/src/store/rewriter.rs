@@ -22,11 +22,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The interval at which the rewriter checks for disk space that deleted batches still occupy in
+/// The interval at which the rewriter checks whether deleted batches still occupy space in
 /// segments. A blocked flush of the head is retried at the same interval.
 const TICK: Duration = Duration::from_secs(1);
-/// While new records are being written, each step of copying is followed by a pause of this many
-/// times the step's duration.
+/// While new records are being written, the rewriter pauses after each step of copying. The pause
+/// is the step's duration multiplied by this factor.
 const PAUSE_FACTOR: u32 = 3;
 
 pub(super) enum Request {

@@ -28,16 +28,16 @@ const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of manifests and checkpoints that are searched for chunks that can be reused.
 const SOURCES_MAX: usize = 16;
-/// Maximum number of attempts to start a backup run. A new run reuses chunks from earlier runs, so
-/// its start is retried if one of those earlier runs is deleted at the same time.
+/// Maximum number of attempts to start a backup run. A new run reuses chunks from earlier runs. If
+/// one of those runs is deleted while the new run starts, the start is retried.
 const STARTS_MAX: usize = 5;
 
 /// The progress of an unfinished backup run, stored in the bucket as the object `runs/ID`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     /// The names of all chunks from earlier runs that this run may reuse. Pruning does not delete
-    /// them. The set is fixed when the run starts, so it does not matter which version of the
-    /// checkpoint a concurrent pruning reads.
+    /// them. The set never changes during the run, so pruning is safe even if it reads an outdated
+    /// checkpoint.
     pub(crate) pinned: BTreeSet<String>,
     logs: BTreeMap<TopicId, BTreeMap<u32, Uploaded>>,
     /// The reusable chunks of the backup's JSON Lines files, such as `grants.jsonl`.
@@ -70,9 +70,9 @@ impl Checkpoint {
         }
     }
 
-    /// Builds the initial checkpoint of a new backup run. For each topic in `manifest`, the
-    /// checkpoint lists as reusable the chunks of the newest earlier run that saved that topic.
-    /// Also returns the folder and id of each earlier run whose chunks are listed.
+    /// Builds the initial checkpoint of a new backup run, which lists the chunks that the run can
+    /// reuse. For each topic in `manifest`, the chunks come from the newest earlier run that saved
+    /// the topic. Also returns the folder and id of each earlier run that was used.
     async fn inherit(
         bucket: &Bucket,
         manifest: &Manifest,
@@ -149,9 +149,9 @@ impl Checkpoint {
 pub(super) struct Upload<'a> {
     pub(super) bucket: &'a Bucket,
     pub(super) id: String,
-    /// The listing of the bucket's chunks. It is taken after this run's first checkpoint is
-    /// written. From then on, pruning does not delete the chunks that this run reuses, so the
-    /// listing stays valid for them.
+    /// The listing of the bucket's chunks, taken after this run's first checkpoint was written.
+    /// That checkpoint protects the reused chunks from pruning, so their entries in the listing
+    /// stay valid.
     data: Listing,
     checkpoint: RefCell<Checkpoint>,
     changed: Cell<bool>,
@@ -188,9 +188,8 @@ impl<'a> Upload<'a> {
             let id = new_id();
             let renewed = SystemTime::now();
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
-            // Check that the earlier runs whose chunks will be reused still exist. If they do,
-            // pruning cannot have deleted those chunks yet, and from now on the new checkpoint
-            // protects them.
+            // Check that the earlier runs still exist. If they do, pruning has not deleted their
+            // chunks. From now on, the new checkpoint protects the chunks that this run reuses.
             let runs = bucket.list(RUNS).await?;
             let backups = bucket.list(BACKUPS).await?;
             if used

@@ -39,9 +39,8 @@ pub(super) struct Failure {
 /// version may omit that field. Without the field, a 5xx status means an unknown outcome. The
 /// exceptions are 503 and 507, because a broker returns those before it applies anything.
 ///
-/// A 5xx response without an API error code always means an unknown outcome. Such a response may
-/// come from a proxy, and a proxy returns 503 even if its connection to the broker broke after the
-/// request was sent.
+/// A 5xx response without an API error code always means an unknown outcome, because it may come
+/// from a proxy. A proxy can return 503 even after it has sent the request to the broker.
 pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
     let at_least = Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
     match (status.as_u16(), problem.ambiguous) {

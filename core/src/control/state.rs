@@ -1,5 +1,5 @@
-//! The state of a control machine: its role, a candidacy, a term as controller, and the brokers'
-//! sessions.
+//! The state of the `Control` state machine: this broker's election role, its state as a candidate
+//! or controller, and the brokers' sessions.
 
 use super::balance::Balance;
 use super::handover::Handovers;
@@ -51,8 +51,8 @@ pub(super) struct Answer {
 }
 
 /// The state of a check for an existing cluster. An initial voter with an empty volume runs this
-/// check before it creates a new cluster. It queries the brokers that are not initial voters, to
-/// find out whether any of them already belongs to a cluster.
+/// check before it creates a new cluster. It asks the brokers outside the initial voters whether
+/// they already belong to a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
     pub(super) responses: BTreeMap<BrokerId, Membership>,
@@ -61,8 +61,8 @@ pub(super) struct Bootstrap {
     /// When discovery first responded.
     pub(super) discovered_at: Option<Mono>,
     /// How long a cluster's only initial voter waits before it creates the cluster, counted from
-    /// the first response of discovery. The wait is needed because a restarted discovery service
-    /// does not know the brokers of an existing cluster until they have registered again.
+    /// discovery's first response. A cluster may already exist, and a restarted discovery service
+    /// does not know its brokers until they have registered again.
     pub(super) delay: Mono,
 }
 
@@ -81,8 +81,8 @@ pub(super) struct Claim {
     pub(super) until: Mono,
     pub(super) resend: Mono,
     pub(super) handover: bool,
-    /// Set only when creating a new cluster: the volume and process of each of the other initial
-    /// voters.
+    /// The volume id and process start of each of the other initial voters. Set only while creating
+    /// a new cluster.
     pub(super) founders: Option<BTreeMap<BrokerId, (StorageId, Start)>>,
     pub(super) grants: BTreeMap<BrokerId, StorageId>,
     /// For each voter that has voted for this candidate, the position (controller epoch and
@@ -90,8 +90,8 @@ pub(super) struct Claim {
     pub(super) accepted: BTreeMap<BrokerId, At>,
     pub(super) best: Option<Arc<Image>>,
     /// The position (controller epoch and version) of the newest image that any voter has reported.
-    /// Until the time `resend`, the candidate waits for a vote from a voter that has this image.
-    /// After that time, votes from any majority of the voters are enough.
+    /// Until the time `resend`, the candidate needs a vote from a voter that has this image, unless
+    /// it has the image itself. After that, any majority is enough.
     pub(super) awaited: At,
 }
 
@@ -100,8 +100,8 @@ pub(super) struct Claim {
 pub(super) struct Election {
     pub(super) role: Role,
     pub(super) controller: Option<BrokerId>,
-    /// Whether a connection attempt to the controller has been refused since this broker last
-    /// received a HEARTBEAT from the controller.
+    /// Whether a connection attempt to the controller has been refused since the controller's last
+    /// HEARTBEAT.
     pub(super) refused: bool,
     pub(super) lease: Mono,
     pub(super) poked: bool,
@@ -173,8 +173,9 @@ pub(super) struct Leading {
     /// Pending reports from replicas that were elected as partition leaders but decline to lead.
     pub(super) declines: BTreeMap<TopicPartition, Decline>,
     /// Leaderless partitions that are waiting for more in-sync replicas to return, each with its
-    /// live in-sync replicas. After a restart, enough replicas must compare their logs before one
-    /// of them may lead. No leader is elected until the list of live replicas changes.
+    /// live in-sync replicas. A restarted replica may lead only after it has compared its log with
+    /// enough other replicas. The controller elects no leader for such a partition until its list
+    /// of live replicas changes.
     pub(super) awaiting: BTreeMap<TopicPartition, Vec<BrokerId>>,
     pub(super) sessions: BTreeMap<BrokerId, Session>,
     pub(super) next_heartbeat: Mono,
@@ -196,9 +197,9 @@ pub(super) struct Leading {
     pub(super) handovers: Handovers,
     /// When this broker became the controller of this epoch.
     pub(super) since: Mono,
-    /// `next_forget` is the time of the next check for tombstones of deleted topics that can be
-    /// dropped. `obeyed` is the metadata version that every broker had applied at the last such
-    /// check.
+    /// `next_forget` is when the controller next checks whether it can drop the tombstones of
+    /// deleted topics. `obeyed` is the metadata version that every broker had applied at the last
+    /// such check.
     pub(super) next_forget: Mono,
     pub(super) obeyed: Option<u64>,
     pub(super) history: VecDeque<PastChange>,
@@ -284,7 +285,8 @@ pub(super) struct Session {
     /// The feature level that the broker has requested, because it needs a feature of that level.
     /// The controller raises the cluster's level once all brokers support the requested level.
     pub(super) needs_level: u16,
-    /// When a connection attempt to the broker was first refused since the broker's last response.
+    /// When a connection attempt to the broker was first refused. Only attempts after the broker's
+    /// last response count.
     pub(super) first_refusal: Option<Mono>,
     /// Whether the broker's process is assumed to have exited, because two connection attempts at
     /// least `Timing::refusals` apart were refused.
@@ -338,5 +340,5 @@ impl Session {
     }
 }
 
-/// An image's position and its expected hash.
+/// An image's position (controller epoch and version) and its expected hash.
 pub(super) type ImageId = (At, ImageHash);

@@ -1,9 +1,9 @@
 //! Leadership confirmation. A response that a leader computes from its memory is valid only if no
 //! other broker has become leader in the meantime.
 //!
-//! The next leader is always a member of the maximal ISR. That is the ISR plus the replicas that
-//! the leader has requested to add, since the controller may already have added them. A new leader
-//! rejects the replication requests of its predecessor.
+//! The next leader is always a member of the maximal ISR: the ISR plus the replicas that the leader
+//! has asked to add. Those replicas count because the controller may already have added them. A new
+//! leader rejects the replication requests of its predecessor.
 //!
 //! So after a query arrives, the leader sends a replication request to every member of the maximal
 //! ISR. If all members accept it, this broker was still the leader when the query arrived. No clock
@@ -89,12 +89,11 @@ impl Replicas {
         }
     }
 
-    /// Rejects an append because of the contents of this leader's log.
+    /// Rejects an append that conflicts with this leader's log.
     ///
-    /// The rejection is sent only after this broker has confirmed that it is still the leader. If
-    /// it has been replaced, the new leader's log may already contain the rejected records. The
-    /// producer would then wrongly believe that its records were not stored, and would reuse their
-    /// sequence numbers for other records.
+    /// The rejection is sent only after this broker has confirmed that it is still the leader.
+    /// Otherwise a new leader might already have stored the rejected records. The producer would
+    /// believe that they were not stored, and would reuse their sequence numbers for other records.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
             self.out.rest.push(Action::Acked {

@@ -1,10 +1,9 @@
 //! Enforces the limit on the number of idempotent producers that a broker tracks across all its
 //! replicas. The producers that have been idle longest are evicted first.
 //!
-//! Idle time is measured in this broker's writes, so that no decision depends on a clock. As a
-//! result, the replicas of a partition may evict a producer at different times. That difference
-//! matters only if a producer retries a batch that is older than every batch that the broker still
-//! tracks.
+//! Idle time is measured by counting this broker's writes, so that no decision depends on a clock.
+//! The replicas of a partition may therefore evict a producer at different times. That matters only
+//! for a retried batch that is older than all batches that the broker still tracks.
 
 use super::Replicas;
 use super::producers::LastUse;
@@ -13,8 +12,8 @@ use crate::ids::TopicPartition;
 use crate::limits::BROKER_PRODUCERS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of producers that one write evicts, so that a broker that starts far above
-/// the limit does not stall.
+/// The maximum number of producers that one disk write evicts. It prevents a stall if a broker
+/// starts with far more producers than `BROKER_PRODUCERS_MAX`.
 const EXPIRED_PER_WRITE_MAX: usize = 1_000;
 
 /// An index of the idempotent producers of all replicas, used to choose which to evict. It is
@@ -27,8 +26,8 @@ pub(super) struct Expiry {
     /// For each replica that tracks producers: the number of producers, and the key of the
     /// replica's entry in `idlest`.
     counted: BTreeMap<TopicPartition, (usize, Option<LastUse>)>,
-    /// For each replica, when its longest-idle evictable producer was last used. The first entry
-    /// identifies the replica that evicts next.
+    /// One entry per replica, ordered by the last use of the replica's longest-idle evictable
+    /// producer. The next producer is evicted from the replica in the first entry.
     idlest: BTreeSet<(LastUse, TopicPartition)>,
 }
 
@@ -44,8 +43,8 @@ impl Default for Expiry {
 }
 
 impl Expiry {
-    /// Adds the idempotent producers of the replicas that were found on disk at startup to the
-    /// eviction index.
+    /// Fills the eviction index with the idempotent producers of `replicas`, which were loaded from
+    /// disk at startup.
     pub(super) fn load(&mut self, replicas: &mut BTreeMap<TopicPartition, Replica>) {
         for (partition, replica) in replicas.iter() {
             self.update(*partition, Some(replica));

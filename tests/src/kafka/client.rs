@@ -104,8 +104,8 @@ impl Client {
         Ok(response)
     }
 
-    /// Returns the address of the broker that is currently the leader or coordinator that `target`
-    /// names. Queries one of the known brokers to find it.
+    /// Returns the address of the broker that `target` refers to. Queries a known broker to find a
+    /// current leader or coordinator.
     pub async fn find(&mut self, target: Target<'_>) -> anyhow::Result<SocketAddr> {
         let (key, key_type) = match target {
             Target::Broker(address) => return Ok(address),

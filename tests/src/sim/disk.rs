@@ -33,7 +33,8 @@ pub struct Log {
     pub producers: Vec<ProducerBatch>,
     /// The stored state of transactions.
     pub transactions: Vec<TransactionBatch>,
-    /// Identifies the most recent leader whose log this replica's log is known to match.
+    /// The newest leader epoch in which this log was known to match the leader's log, and how far
+    /// it matched.
     pub verified: Verified,
 }
 

@@ -558,9 +558,8 @@ impl World {
         }
     }
 
-    /// Handles a tick event, and returns whether the state machine should be ticked. Returns
-    /// `false` if the event is stale, because the tick was rescheduled to an earlier time after
-    /// this event was queued.
+    /// Returns whether a tick event should be passed to its state machine. Returns `false` for a
+    /// stale event. An event becomes stale when its tick is rescheduled to an earlier time.
     fn tick_is_due(&mut self, id: BrokerId, control: bool) -> bool {
         let now = self.now;
         let Some(process) = self

@@ -1,5 +1,5 @@
-//! Tests of compressed batches. Once the cluster's feature level shows that all brokers support
-//! compression, such batches are stored as they were received. Readers get them uncompressed.
+//! Tests of compressed batches. Once the cluster's feature level allows compression, brokers store
+//! such batches as they were received. HTTP readers get them uncompressed.
 
 use anyhow::ensure;
 use pubsub_core::ids::LeaderEpoch;
@@ -26,7 +26,7 @@ fn batch() -> Batch {
     builder.build(0, LeaderEpoch(0), 0).unwrap()
 }
 
-/// Returns the size in bytes of the newest batch of `RECORDS` records that a broker stores.
+/// Returns the stored size of a broker's newest batch with `RECORDS` records, in bytes.
 fn newest(cluster: &Cluster, broker: u32) -> anyhow::Result<usize> {
     let file = cluster.place(broker).data.join("pubsub.sqlite");
     let connection =

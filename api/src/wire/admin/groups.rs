@@ -1,7 +1,7 @@
 //! Request and response bodies for consumer groups.
 
-// This import exists only for rustdoc. The doc comments below, which also generate the OpenAPI
-// document, link to the deprecated type by this name.
+// This import exists only for rustdoc. The doc comments below link to this deprecated type by its
+// short name. They are also the source of the OpenAPI document.
 #[cfg(doc)]
 #[allow(deprecated)]
 use super::GroupDetail;

@@ -12,9 +12,9 @@ use pubsub_core::kafka::{Api, Code};
 use pubsub_core::wire::error::ProblemCode;
 
 impl Conversation {
-    /// Lists groups. A broker normally lists only the groups that it coordinates, and clients query
-    /// every broker and merge the lists. The outside port serves clients that can reach only one
-    /// address, so on that port the response lists all groups of the cluster.
+    /// Lists groups. A broker normally lists only the groups that it coordinates, and clients merge
+    /// the lists of all brokers. The outside listener presents the cluster as a single broker, so
+    /// it lists all groups of the cluster.
     pub(super) fn list_groups(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let filter = Filter::read(request, v)?;
         let all = self.kafka.outside.is_some();

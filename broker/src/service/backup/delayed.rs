@@ -108,10 +108,9 @@ pub(crate) async fn import(
         .await
     {
         Ok(_) => {}
-        // The next two cases are a duplicate sequence number, and an error that reports a next
-        // expected sequence number of `end` or higher. In both, the log already contains this
-        // producer's sequence numbers up to the end of the batch. A producer's sequence has no
-        // gaps, so the batch was already imported. Treat both cases as success.
+        // In the next two cases, the log already has this producer's sequence numbers up to the end
+        // of the batch. A producer's sequence has no gaps, so the batch was already imported. Treat
+        // both cases as success.
         Err(error) if error.code() == ProblemCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => return Err(retriable(error).partition(to.partition)),

@@ -27,8 +27,8 @@ pub(crate) async fn total(
         Err(error) if error.code() == ProblemCode::GroupNotFound => GroupDescription::default(),
         described => described?,
     };
-    // Read the end offsets after the group's progress. In the opposite order, progress made between
-    // the two reads could hide newly published records.
+    // Read the end offsets after the group's progress. Otherwise the group could advance past end
+    // offsets that are already outdated, and the lag would appear too low.
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
         topic: topic.id,
         partition,

@@ -86,9 +86,9 @@ impl Follower {
                 partition,
                 offset,
                 member_epoch,
-                // If the client commits manually, the stream itself commits only the start offset.
-                // Mark that commit as a retry, because the coordinator never lets a retry overwrite
-                // a later offset that the client has committed.
+                // With manual commits, the stream itself commits only the start offset. That commit
+                // must not overwrite a later offset that the client has committed. Marking it as a
+                // retry (`again`) makes the coordinator keep the later offset.
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
                 annotation: None,

@@ -11,8 +11,8 @@ use crate::group::records::{self, Record};
 use crate::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Idle times of groups are updated periodically, in steps of one eighth of the expiry limit. This
-/// is the maximum length of such a step, in milliseconds. If the coordinator fails over, the
+/// The maximum interval between two updates of the groups' idle times, in milliseconds. The
+/// interval (a step) is normally one eighth of the expiry limit. If the coordinator fails over, the
 /// elapsed part of the current step is not counted.
 const STEP_MS_MAX: u64 = 3_600_000;
 
@@ -66,9 +66,9 @@ impl Expiry {
         has_level && now >= self.step_began + step_ms(limit_ms)
     }
 
-    /// Performs the periodic update of idle times. Each group that has been idle since the previous
-    /// update gains one update interval (a step) of idle time. Returns the groups whose idle time
-    /// has reached the expiry limit.
+    /// Performs the periodic update of idle times. Adds one update interval (a step) to the idle
+    /// time of each group that has been idle since the previous update. Returns the groups whose
+    /// idle time has reached the expiry limit.
     pub(super) fn count_step(
         &mut self,
         now: Mono,

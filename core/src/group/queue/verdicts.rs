@@ -16,8 +16,8 @@ pub(in crate::group) struct Dying {
     pub(in crate::group) reason: String,
     /// Whether a worker reported the job as permanently failed.
     pub(in crate::group) by_worker: bool,
-    /// The offset of a newer record with the same key. That record supplies the key for the dead
-    /// letter if compaction has removed the job's own record.
+    /// The offset of a newer record with the same key. If compaction has removed the job's record,
+    /// the key for the dead letter is read from this newer record.
     pub(in crate::group) successor: Option<Offset>,
 }
 

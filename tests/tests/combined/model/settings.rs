@@ -73,11 +73,11 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Returns whether a batch exceeds the topic's size limit. If it does, checks that the broker
-    /// rejects the batch.
+    /// Returns whether the first record of `batch` exceeds the topic's size limit. If it does,
+    /// checks that the broker rejects the record.
     ///
-    /// If the topic uses the `murmur2` partitioner, also publishes a keyed record over HTTP to a
-    /// partition that the key does not hash to, and checks that the broker rejects it.
+    /// Over HTTP, also checks that a topic with the `murmur2` partitioner rejects a keyed record
+    /// that is sent to the wrong partition.
     pub(super) async fn is_refused(
         &mut self,
         topic: usize,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The Helm arguments that install only the brokers and the discovery service. The CRDs are
-/// disabled, because the shared release already owns them.
+/// disabled, because they already belong to the Helm release that the other tests share.
 const BROKERS_ONLY: [&str; 2] = ["--set", "crds.install=false,operator.enabled=false"];
 
 async fn workers() -> Vec<Value> {

@@ -225,9 +225,9 @@ fn expressions(rules: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns the series selectors in a PromQL expression, with two changes. Each selector is adjusted
-/// so that it matches series that exist in a healthy cluster. Each selector also requires every
-/// label that the expression groups or joins by.
+/// Returns the series selectors in a PromQL expression, with two changes. `!=` becomes `=`, so that
+/// the selector matches the series of a healthy cluster. Each selector also requires every label in
+/// the expression's `by` and `on` clauses.
 fn selectors(expression: &str) -> Vec<String> {
     let lists = [" by (", " on ("]
         .into_iter()

@@ -1,6 +1,6 @@
-//! Work queue tests. In randomized histories of one partition, workers acknowledge jobs, fail them,
-//! time out and disappear, while coordinators are replaced and appends have unknown outcomes. Other
-//! tests check individual rules.
+//! Work queue tests. The randomized tests run workers that acknowledge jobs, fail them, time out
+//! and disappear, all on one partition. Meanwhile, coordinators are replaced and appends have
+//! unknown outcomes. Other tests check individual rules.
 
 mod control;
 
