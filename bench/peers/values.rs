@@ -47,8 +47,8 @@ pub(crate) struct Numbered {
 }
 
 const DIGITS: usize = 16;
-/// The number of different fillers, which is a prime number. A generated value consists of a number
-/// followed by text, and that text is called the filler.
+/// The number of different fillers. A filler is the text that follows the number in a generated
+/// value. This constant is a prime.
 const FILLERS: u16 = 65_521;
 
 impl Numbered {

@@ -107,8 +107,8 @@ pub struct StoreConfig {
     /// The number of free bytes below which [`Store::storage_full`] is true. If `None`, the
     /// threshold is 5 % of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
-    /// Whether to shrink `pubsub.sqlite`, and to rewrite in the background every segment that holds
-    /// deleted records.
+    /// Whether to shrink `pubsub.sqlite` and to rewrite every segment that holds deleted records.
+    /// Segments are rewritten in the background.
     pub vacuum: bool,
 }
 
@@ -212,8 +212,8 @@ impl Store {
             .map_err(|_| StoreError::Closed)
     }
 
-    /// Brings the table `part`, which has one row per replica, up to date with each replica's
-    /// newest batches. Code that reads that table from the database file then sees current values.
+    /// Updates the table `part`, which has one row per replica, to include each replica's newest
+    /// batches. Code that reads that table from the database file then sees current values.
     pub(crate) async fn save_parts(&self) {
         // An error means that the store is closed. It can be ignored, because the store saves these
         // rows when it closes.
@@ -262,9 +262,9 @@ impl Store {
             .await
     }
 
-    /// Like [`Store::read`], but returns the batches in the `Form` given in `limits`, which is
-    /// either as stored or uncompressed. The approximate size limit applies to the batches after
-    /// conversion.
+    /// Like [`Store::read`], but can uncompress the batches. `limits` holds an approximate size
+    /// limit in bytes, and the `Form` in which to return the batches. The limit applies after
+    /// conversion to that form.
     pub(crate) async fn read_as(
         &self,
         partition: TopicPartition,
@@ -304,8 +304,8 @@ impl Store {
         &self.shared.corruption
     }
 
-    /// Counts the corrupt volumes that were replaced, but whose files are still in the data
-    /// directory. This call blocks the thread on file system access.
+    /// Counts the corrupt volumes that were replaced but whose files are still kept in the data
+    /// directory. This call reads the file system and blocks the thread.
     pub(crate) fn quarantined_volumes(&self) -> usize {
         quarantine::count(&self.shared.segments.paths)
     }
@@ -342,9 +342,9 @@ impl Store {
         &self,
         read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // Acquire a permit to limit how many threads can be blocked waiting for the writer's
-        // connection. The result of `read` is wrapped in `Ok`, so that a failed read is not treated
-        // as a failure of the writer.
+        // The permit limits how many threads can block while waiting for the writer's connection.
+        // An error from the closure would count as a failure of the writer, so wrap the result of
+        // `read` in `Ok`.
         let _turn = self.background_turn().await;
         let turns = Arc::clone(&self.threads.turns);
         self.readers
@@ -353,7 +353,7 @@ impl Store {
     }
 
     /// Returns a log's compaction progress. Also returns the base offsets of the batches that the
-    /// log tracks in order to detect retries by idempotent producers.
+    /// log remembers for deduplicating idempotent producers' retries.
     ///
     /// # Errors
     /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.

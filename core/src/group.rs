@@ -31,10 +31,10 @@ use work::{SettingsChange, WorkRequest, Worked, WorkingOn};
 /// A member's own view of its membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The last epoch that the member received.
+    /// The last `member_epoch` that the member received in a response to `Join`.
     pub member_epoch: u64,
-    /// The partitions that the member has not released. `None` makes the request a heartbeat, which
-    /// leaves the assignment unchanged.
+    /// The partitions that the member still owns. With `None`, the request is only a heartbeat and
+    /// does not change the assignment.
     pub owned: Option<Vec<u32>>,
 }
 
@@ -51,20 +51,20 @@ pub struct JoinTopic {
     pub partitions: u32,
     /// Whether to wait as a standby instead of being rejected when no partition is free.
     pub standby: bool,
-    /// The member's current epoch and partitions. `None` is for a member that holds no partitions
-    /// between requests. If such a member's session has ended, the request admits it again.
+    /// The member's current epoch and partitions. A member that holds no partitions between
+    /// requests sends `None`. If such a member's session has ended, the request admits it again.
     #[serde(default)]
     pub held: Option<Held>,
     /// Whether to start a new membership under this consumer name. The previous member with the
-    /// name is fenced, and the new member inherits its partitions. If `held` is also set, the
-    /// request does not replace a different instance that uses the name, and fails instead.
+    /// name is fenced, and the new member inherits its partitions. However, if `held` is set and
+    /// the name now belongs to a different `instance`, the request fails.
     #[serde(default)]
     pub anew: bool,
     /// A random id that distinguishes consumers that use the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// The session timeout from now on, in milliseconds. `None` keeps the previous timeout, or
-    /// the default.
+    /// The member's new session timeout, in milliseconds. `None` keeps the previous timeout, or
+    /// uses the default for a new member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_ms: Option<u64>,
     /// The client details of a Kafka member. Requires `Feature::KafkaGroups`.
@@ -83,8 +83,8 @@ pub struct CommitOffset {
     pub topic: TopicId,
     pub partition: u32,
     pub offset: i64,
-    /// The last epoch that the member received. The commit is rejected if the partition was
-    /// assigned to the member after that epoch.
+    /// The last `member_epoch` that the member received in a response to `Join`. The commit is
+    /// rejected if the partition was assigned to the member after that epoch.
     #[serde(default)]
     pub member_epoch: Option<u64>,
     /// Whether this commit is a retry. A retry must not undo a later commit that the same group or
@@ -99,8 +99,8 @@ pub struct CommitOffset {
     /// `Feature::KafkaGroups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotation: Option<Annotation>,
-    /// The transaction that this commit belongs to. Its marker commits or aborts the offset.
-    /// Requires `Feature::Transactions`.
+    /// The transaction that this commit belongs to. The offset takes effect only if that
+    /// transaction commits. Requires `Feature::Transactions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transaction: Option<InTransaction>,
 }
@@ -167,7 +167,7 @@ pub enum GroupRequest {
     /// Unfinished jobs below the new log starts then count as expired. Requires `Feature::Purge`.
     Purged {
         topic: TopicId,
-        /// The partitions, with their new log starts.
+        /// Each purged partition and its new log start.
         log_starts: Vec<(u32, crate::ids::Offset)>,
     },
     /// Lists or retries a work queue's open jobs, which are the jobs that have been delivered but
@@ -195,7 +195,7 @@ pub enum GroupRequest {
         id: TransactionalId,
         operation: transactions::Operation,
     },
-    /// Returns the transactional ids that this coordinator has.
+    /// Returns the transactional ids that this coordinator manages.
     ListTransactions,
     /// Commits or drops the offsets that a transaction has left pending.
     EndOffsets {
@@ -283,8 +283,8 @@ pub enum GroupReply {
     Listed(Listed),
     /// The response to `Kafka`.
     Kafka { outcome: Outcome },
-    /// The response to `Redrive`. It is also the response to an `Import` that is rejected because
-    /// the backup has more offset ranges of redriven dead letters than the coordinator can track.
+    /// The response to `Redrive`. A rejected `Import` also gets this response, if the backup lists
+    /// more offset ranges of redriven dead letters than the coordinator can track.
     Redrive { outcome: redrive::Outcome },
     /// The response to `Transaction`.
     Transaction { outcome: transactions::Outcome },
@@ -299,7 +299,7 @@ pub enum GroupReply {
     Jobs(JobPage),
     /// The response to [`JobOperation::Retry`].
     Retried {
-        /// How many of the selected jobs were waiting for a retry.
+        /// The number of selected jobs that were waiting for a retry.
         count: u64,
     },
     /// The response to `Leave`, `Delete`, `Reset`, `Configure`, `Purged`, `EndOffsets` and a
@@ -313,15 +313,13 @@ pub enum GroupReply {
 pub struct Joined {
     /// Increases with each change of the group's membership.
     pub member_epoch: u64,
-    /// The partitions that the member may read, each with the offset of its last processed
-    /// record (−1 for none).
+    /// The partitions that the member may read, each with its committed offset (−1 for none).
     pub partitions: Vec<(u32, i64)>,
-    /// The returned partitions whose committed offset was not set by this consumer.
+    /// The partitions in `partitions` whose committed offset was not set by this consumer.
     #[serde(default)]
     pub by_others: Vec<u32>,
-    /// The returned partitions that have a committed offset. A partition can be listed here with
-    /// the offset −1, if a consumer committed its starting position without having processed a
-    /// record.
+    /// The partitions in `partitions` that have a committed offset. That offset can be −1, if a
+    /// consumer committed its start position before the first record.
     #[serde(default)]
     pub positioned: Vec<u32>,
     /// The membership ends unless it is renewed within this many milliseconds.
@@ -329,7 +327,7 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Returns whether any of the returned partitions has no committed offset.
+    /// Returns whether any partition in `partitions` has no committed offset.
     pub fn lacks_offsets(&self) -> bool {
         self.positioned.len() < self.partitions.len()
     }

@@ -55,7 +55,8 @@ pub struct Metrics {
     /// The number of deleted Topic objects whose finalizer was removed although their topic may
     /// still exist.
     pub released: Family<CauseLabel, Counter>,
-    /// Whether this operator holds the Lease.
+    /// Whether this operator holds the Kubernetes Lease for leader election, and is therefore
+    /// active.
     pub leading: Gauge,
     /// The number of brokers whose event feed the operator is connected to.
     pub feeds_heard: Gauge,
@@ -67,7 +68,8 @@ pub struct Metrics {
     pub brokers_current: Gauge,
     /// Whether scaling or volume expansion needs manual intervention.
     pub scaling_blocked: Gauge,
-    /// Whether the last attempt to give brokers the signing keys and service accounts failed.
+    /// Whether the operator's last attempt to send the service accounts and their token signing
+    /// keys to the brokers failed.
     pub account_keys_failing: Gauge,
     /// Watched namespaces whose objects can't be listed.
     pub namespaces_refused: Gauge,

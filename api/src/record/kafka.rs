@@ -46,7 +46,8 @@ const LOG_APPEND_TIME: u16 = 8;
 /// is the marker that ends the transaction.
 pub(super) const TRANSACTIONAL: u8 = 0x10;
 pub(super) const CONTROL: u8 = 0x20;
-/// The prefix that identifies a producer UUID as a Kafka producer's numeric id.
+/// The high bits of the UUID that represents a Kafka producer. The low 64 bits hold the producer's
+/// numeric Kafka id.
 const PRODUCER: u128 = 0x6b61_666b_6100_0000 << 64;
 
 /// Why a Kafka batch is rejected.
@@ -60,8 +61,10 @@ pub enum KafkaBatchError {
         "message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)"
     )]
     OldFormat(u8),
-    /// The batch is a transaction marker, which clients may not send, or its transactional
-    /// attribute does not match whether the producer uses transactions.
+    /// The batch is one of these:
+    /// - A transaction marker, which only brokers may write.
+    /// - A transactional batch from a producer that does not use transactions.
+    /// - A non-transactional batch from a transactional producer.
     #[error(
         "a transactional batch needs a transactional.id, all batches of such a producer must be transactional, \
          and only brokers write markers"
@@ -130,9 +133,9 @@ impl<'a> KafkaRecord<'a> {
     /// Converts the record to Pubsub's own format, and returns the headers, the value kind and the
     /// value.
     ///
-    /// A value that every reader can parse as JSON is treated as JSON. A value that is not UTF-8
-    /// stays bytes. Any other text becomes a JSON string, unless `exact` is set. With `exact`, such
-    /// text stays bytes, so that Kafka clients get it back unchanged.
+    /// A value becomes JSON if every reader can parse it as JSON. A value that is not UTF-8 stays
+    /// bytes. Any other text becomes a JSON string, unless `exact` is set. With `exact`, such text
+    /// stays bytes, so that Kafka clients get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
         let Some(value) = self.value else {
@@ -182,8 +185,9 @@ impl Producer {
         self.id.as_u128() >> 64 == PRODUCER >> 64
     }
 
-    /// Returns how far `sequence` is ahead of `of`. Sequences of Pubsub producers only increase.
-    /// Those of Kafka producers wrap to 0 after 2³¹ − 1.
+    /// Returns how far the sequence number `sequence` is ahead of the sequence number `of`. For
+    /// Pubsub producers, sequence numbers only increase. For Kafka producers, they wrap to 0 after
+    /// 2³¹ − 1.
     pub fn ahead(&self, sequence: u32, of: u64) -> i64 {
         const ALL: i64 = 1 << 31;
         let distance = i64::from(sequence) - i64::try_from(of).expect("a sum of two sequences");
@@ -341,8 +345,8 @@ impl Batch {
     }
 
     /// Converts a Kafka batch to one uncompressed batch in Pubsub's own format. With `exact`, a
-    /// text value that is not JSON is kept as bytes instead of becoming a JSON string. Brokers
-    /// store such values as bytes while the cluster's feature level is below 5.
+    /// text value that is not JSON stays bytes instead of becoming a JSON string. Below feature
+    /// level 5, brokers convert Kafka batches with `exact` before storing them.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the records do not fit into one batch. Otherwise the same as

@@ -24,10 +24,9 @@ pub(crate) fn node(address: &str) -> anyhow::Result<Node> {
         .with_context(|| format!("PUBSUB_KAFKA_OUTSIDE_ADVERTISED is {address:?}: use host:port"))
 }
 
-/// Rewrites a `Metadata` response so that `node` appears to be the cluster's only broker. The
-/// response is for the outside port, whose clients reach all brokers through one address, so every
-/// broker must report the same metadata. Leader epochs are therefore omitted, because brokers learn
-/// of a new leader at different times.
+/// Rewrites a `Metadata` response so that `node` appears to be the cluster's only broker. Clients
+/// of the outside port reach any broker through one address, so all brokers must report the same
+/// metadata. Brokers learn of a new leader at different times, so leader epochs are omitted.
 pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     described.nodes = vec![node.clone()];
     described.controller = ID;
@@ -47,8 +46,8 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     }
 }
 
-/// Returns whether `batch` comes after the batch `failed` in the same producer's sequence. In that
-/// case `failed` must be resent first.
+/// Returns whether `batch` must wait for `failed` to be resent, because it comes later in the same
+/// producer's sequence.
 ///
 /// If `batch` reached the leader first, the leader would report a sequence gap. Some clients react
 /// to a gap by restarting their sequence and resending records that were already stored.
@@ -89,9 +88,9 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // After most failures, later batches of the same producer are rejected until the
-                // failed batch is resent. Make an exception if this batch was rejected because of
-                // its sequence number or its transaction, because the client might never resend it.
+                // After most failures, reject the producer's later batches until it resends the
+                // failed one. Do not do so after an error about the sequence number or the
+                // transaction, because the client might never resend that batch.
                 let decided = matches!(
                     appended,
                     Ok(_)

@@ -53,15 +53,15 @@ pub(crate) enum LinkError {
 
 /// The protocol name in the HTTP upgrade to a link.
 pub(crate) const PROTOCOL: &str = "pubsub-link";
-/// The name of a header in the response that upgrades a connection to a link. The header carries
-/// the receiver's challenge, a value from which the key that signs the link's requests is derived.
+/// The header that carries the receiver's challenge in the response that upgrades a connection to a
+/// link. The link's signing key is derived from this challenge and the cluster secret.
 pub(crate) const CHALLENGE_HEADER: &str = "pubsub-challenge";
 
 /// The header of the upgrade response that carries the newest request kind that the peer supports.
 pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
 
-/// The name of a header in the response that upgrades a connection to a link. On a link, requests
-/// are sent in signed groups. With this header, the receiver indicates that on a TLS connection
+/// A header in the response that upgrades a connection to a link. A link normally signs every group
+/// of requests that it sends. With this header, the receiver indicates that on a TLS connection
 /// only the first group needs a signature.
 pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 

@@ -29,8 +29,8 @@ pub enum StoreError {
         /// The check that failed.
         detail: String,
     },
-    /// A segment that was being appended to is corrupt. It is closed, so that the next attempt uses
-    /// a new one.
+    /// The segment that was receiving appends is corrupt. The store closes that segment, so that
+    /// the next attempt uses a new one.
     #[error("segment {0} is corrupt")]
     CorruptSegment(i64, #[source] rusqlite::Error),
     /// This broker stores no replica of the partition.
@@ -73,9 +73,9 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Returns whether the error is transient, so that the store can keep running. That is the case
-    /// if the disk was full, if another program had locked the file, or if a corrupt segment can be
-    /// replaced with a new segment.
+    /// Returns whether the error is transient, so that the store can keep running. Transient errors
+    /// are a full disk, a lack of file descriptors, a lock held by another program, and a corrupt
+    /// segment that a new one can replace.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::DiskFull | Self::CorruptSegment(..) => true,
@@ -277,8 +277,9 @@ impl OpenError {
     }
 }
 
-/// Returns whether an error is transient: it clears once disk space or a file descriptor is
-/// available, or once another program releases its lock. Nothing was written in that case.
+/// Returns whether an error is transient, in which case nothing was written. Such an error clears
+/// when disk space or a file descriptor becomes available, or when another program releases its
+/// lock.
 pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
     let code = error.sqlite_error_code();
     is_full(error)

@@ -24,8 +24,8 @@ pub(super) struct Part {
     pub(super) log_end: Offset,
     pub(super) high_watermark: Offset,
     pub(super) verified: Verified,
-    /// The size in bytes of the replica's batches in segments. It is the sum of the sizes of the
-    /// replica's extents, the catalog entries that map its offset ranges to segments.
+    /// The size of the replica's batches in segments, in bytes. It equals the total size of the
+    /// replica's extents. An extent is a catalog entry that maps an offset range to a segment.
     pub(super) bytes: u64,
     /// The log end as last written to the replica's database row. Appends to the head do not update
     /// that row, because the update would add a page write to each commit.
@@ -53,8 +53,8 @@ impl Log {
             .map_or(self.part.log_end, |first| first.row.header.base)
     }
 
-    /// Returns the changes to the state of idempotent producers that are stored only with batches
-    /// in the head, and have not yet been written to the table `producer_batch`.
+    /// Returns the changes to the state of idempotent producers that are not yet in the table
+    /// `producer_batch`. So far, they are stored only with the batches in the head.
     pub(super) fn unsaved_producers(&self) -> Update {
         let unsaved = self
             .rows

@@ -115,7 +115,7 @@ fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
     partitions.collect()
 }
 
-/// Returns whether all replicas of a partition have its committed records.
+/// Returns whether all replicas of a partition are in its ISR.
 fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
     image.partition(partition).is_some_and(|entry| {
         entry
@@ -173,7 +173,7 @@ impl Next {
 /// The conditions under which it is worthwhile to compact a log again.
 #[derive(Clone, Copy)]
 struct Due {
-    /// Compaction is due once the end of the records that consumers can see reaches this offset.
+    /// Compaction is due once the records that consumers can see extend to this offset.
     end: Offset,
     /// Compaction is also due at this time, in milliseconds since 1970. By then the log's
     /// tombstones have been retained for long enough to be removed.
@@ -297,9 +297,9 @@ async fn is_overdue(
         .is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
 }
 
-/// Runs one round of compaction: removes each record in `range` for which `newest` lists a newer
-/// record with the same key. Like [`compact`], returns the log's compaction progress, or `None` if
-/// the log changed in the meantime and the compaction must be retried.
+/// Runs one round of compaction. Removes a record in `range` if `newest` lists a newer record with
+/// the same key. Returns the log's compaction progress. Like [`compact`], returns `None` if the log
+/// changed meanwhile and the compaction must be retried.
 async fn round(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -356,8 +356,8 @@ async fn round(
     Ok(Some(clean))
 }
 
-/// Finds the newest record of each key in a part of the log, stopping once it has `keys_max` keys.
-/// Also returns the offset that it reached.
+/// Finds the newest record of each key in the offset range `part`, and stops once it has found
+/// `keys_max` keys. Also returns the offset at which it stopped.
 async fn learn(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -428,8 +428,8 @@ fn decide(
             )),
             Fate::Joins(grown) => {
                 // The removed batch is merged into the preceding gap (a placeholder batch for
-                // removed records). If `changes` has no entry for that gap yet, the gap is already
-                // on disk, so add a change that replaces its stored form, `before`.
+                // removed records). If `changes` has no entry for that gap, the gap is already on
+                // disk as `before`. In that case, add a change that replaces it.
                 let gap = Change {
                     old: before.expect("what is joined lies before"),
                     new: None,
@@ -635,8 +635,9 @@ mod tests {
             (204, 204, 2)
         );
         assert_eq!(records(&store, 0).await, left);
-        // One new record does not trigger a compaction, because the previous compaction retained
-        // two records. A day later the tombstone has expired, so compaction runs and removes it.
+        // The previous compaction retained two records, so the next one needs two new records, and
+        // one is not enough. A day later the tombstone has expired, so compaction runs and removes
+        // it.
         publish(&store, 204, &[("z", Some("5"))]).await;
         assert_eq!(
             round(&store, LOG, &view(0, 205), Some(6)).await.unwrap(),
@@ -657,8 +658,9 @@ mod tests {
     async fn a_log_with_more_keys_than_a_round_holds_is_finished_without_another_publish() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        // Use values of 100 kB to force several rounds. Regardless of its key limit, a round reads
-        // at least `STEP_BYTES`, which is about ten of these records.
+        // Use values of 100 kB, so that compaction needs several rounds. A round reads at least
+        // `STEP_BYTES` whatever its key limit, so it would cover all small records at once. It
+        // covers only about ten of these.
         let keys = (0..25).map(|key| key.to_string()).collect::<Vec<_>>();
         let value = format!("\"{}\"", "x".repeat(100_000));
         let twice: Vec<_> = keys

@@ -20,10 +20,10 @@ struct Counts {
     longest_pause: Duration,
     last_ack: Instant,
     redrawn: Instant,
-    /// The first line that is not known to be published.
+    /// The number of the first input line that is not known to be published.
     next_line: u64,
-    /// The number of records that were acknowledged although they come after the first failed line.
-    /// `None` if no line has failed.
+    /// The number of acknowledged records that come after the first failed input line. `None` if no
+    /// line has failed.
     behind: Option<u64>,
 }
 

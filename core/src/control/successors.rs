@@ -1,5 +1,5 @@
-//! Replaces partition leaders that are still alive: leaders that may have lost records (R7), and
-//! leaders whose broker is less healthy than another replica's (V2).
+//! Replaces a partition leader whose broker is still alive, in two cases: the leader may have lost
+//! records (R7), or another replica's broker is healthier (V2).
 
 use super::change::{changed, lead};
 use super::draft::Draft;
@@ -64,8 +64,8 @@ impl Control {
     }
 }
 
-/// Returns a partition's live in-sync replicas if there are too few of them for the log comparison
-/// that must precede a leader election after a restart. Returns `None` if there are enough.
+/// After a restart, a partition's replicas must compare their logs before one can lead. Returns the
+/// live in-sync replicas if there are too few for that comparison, and `None` if there are enough.
 pub(super) fn too_few_to_compare(
     image: &Image,
     partition: TopicPartition,
@@ -82,8 +82,8 @@ pub(super) fn too_few_to_compare(
 }
 
 /// Returns the operations that move partition leadership from degraded brokers to in-sync replicas
-/// on healthier brokers. A broker's `handicap` is the health monitor's measure of how degraded it
-/// is.
+/// on healthier brokers. The health monitor gives each broker a `handicap`, and a lower one means
+/// healthier.
 pub(super) fn relieve(image: &Image, health: &Assessment, avoid: &BTreeSet<BrokerId>) -> Vec<Op> {
     let relieved = image.partitions().filter_map(|(partition, _, entry)| {
         let leader = entry.leader.filter(|id| health.is_handicapped(*id))?;

@@ -31,8 +31,8 @@ const TIMEOUT_MS: u64 = 3_000;
 /// timeout, because a coordinator's clock may run 5% fast.
 const LEASE_MS: u64 = GROUP_SESSION_MS * 9 / 10;
 /// The time that the consumers get to process all remaining records, in milliseconds. It spans
-/// several session timeouts, because the sessions of dead consumers must expire first, and a
-/// coordinator that has just started restarts those timeouts.
+/// several session timeouts, because the sessions of dead consumers must expire first. Each new
+/// coordinator restarts those timeouts.
 const FINISH_MS: u64 = 3 * GROUP_SESSION_MS;
 
 /// One consumer process. When it exits, a new `Member` with another name replaces it.
@@ -75,8 +75,8 @@ struct Ask {
     name: String,
     what: Asked,
     sent: u64,
-    /// For each partition, the highest committed offset that had been reported to any consumer
-    /// before this request was sent.
+    /// For each partition, the highest committed offset that any consumer had received from the
+    /// coordinator when this request was sent.
     told: BTreeMap<TopicPartition, i64>,
 }
 
@@ -88,8 +88,8 @@ pub struct Members {
     lives: u64,
     told: BTreeMap<TopicPartition, i64>,
     processed: BTreeMap<TopicPartition, BTreeSet<Offset>>,
-    /// The group's state according to the committed records of its coordinator's log, and the
-    /// invariant checks on that state.
+    /// The group's state as derived from the committed records in its coordinator's log. Also
+    /// checks the invariants on that state.
     pub checks: GroupChecks,
     /// The number of offset commits that were acknowledged.
     pub commits: u64,
@@ -154,8 +154,8 @@ impl Members {
         *told = offset.max(*told);
     }
 
-    /// Checks that the partitions of `topic` that consumer `which` believes it owns are not also
-    /// owned by another consumer whose lease is still valid.
+    /// Checks the partitions of `topic` that consumer `which` believes it owns. No other consumer
+    /// may have an unexpired guarantee (a lease) of owning one of them.
     fn exclusive(&self, which: usize, topic: TopicId, now: u64) -> Checked {
         let member = &self.list[which];
         let is_sure = |other: &Member| other.leases.get(&topic).is_some_and(|lease| *lease > now);
@@ -294,9 +294,9 @@ impl World {
         ticket
     }
 
-    /// Picks a random broker, looks up the group coordinator in that broker's image, and sends the
-    /// request to the coordinator. Sends the request to the picked broker itself if its image names
-    /// no coordinator, and also occasionally at random.
+    /// Sends the request to the group coordinator according to a random broker's image. If that
+    /// image names no coordinator, the request goes to the random broker itself. That also happens
+    /// occasionally by chance.
     pub(crate) fn send_to_coordinator(
         &mut self,
         after_ms: u64,
@@ -395,8 +395,8 @@ impl World {
         Some((ticket, request.envelope))
     }
 
-    /// Simulates the crash of a consumer. Its last offset commit may still be in flight, and arrive
-    /// up to 15 seconds later. A consumer with a new name replaces the crashed one.
+    /// Simulates the crash of a consumer, and replaces it with a consumer that has a new name. The
+    /// crashed consumer's last offset commit may still arrive up to 15 seconds later.
     fn member_dies(&mut self, which: usize) {
         if self.members.list[which].kafka.is_some() {
             return self.kafka_exits(which, false);
@@ -428,9 +428,9 @@ impl World {
     /// Handles a coordinator's response.
     ///
     /// # Errors
-    /// Fails if a partition has two owners, or if an offset commit was accepted from a consumer
-    /// that no longer owned the partition (G1). Also fails if a committed offset that was
-    /// acknowledged or reported to a consumer is lost (G2).
+    /// Fails if a partition has two owners, or if the coordinator accepted a commit from a former
+    /// owner (G1). Also fails if a committed offset is lost after a consumer has learned of it
+    /// (G2).
     pub(crate) fn member_answered(
         &mut self,
         ticket: Ticket,

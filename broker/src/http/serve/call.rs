@@ -109,9 +109,8 @@ impl Call {
             head.extensions
                 .remove()
                 .unwrap_or(Context::new(Principal::Undecided, "http", None));
-        // Under the nested router, `head.uri` lacks the `/v1` prefix. This is harmless even if the
-        // URI is used to forward the request to another broker, because every route also exists
-        // without the prefix.
+        // Under the nested router, `head.uri` lacks the `/v1` prefix. Every route also exists
+        // without the prefix, so the URI still works for forwarding the request to another broker.
         Self {
             method: head.method,
             uri: head.uri,

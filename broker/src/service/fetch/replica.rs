@@ -88,8 +88,8 @@ impl Service {
         fetched
     }
 
-    /// Returns whether the local replica is online and has a committed batch at `offset` that is
-    /// visible at the given isolation level.
+    /// Returns whether the local replica is online, and `offset` is readable in it at the given
+    /// isolation level.
     pub(super) fn has_readable(
         &self,
         at: TopicPartition,
@@ -175,9 +175,8 @@ impl Service {
         page: &mut Page,
         limit: Limit,
     ) -> ServiceResult<()> {
-        // `view` is used to find out which transactions were aborted, and it has that information
-        // only for offsets below its own readable end. Its readable end must therefore be at least
-        // as high as the page's.
+        // `view` shows which transactions were aborted, but only below its own readable end. It
+        // must therefore reach at least the page's readable end.
         let view = self
             .broker
             .online_view(at)
@@ -196,7 +195,7 @@ impl Service {
         read.map_err(|error| unreadable(&error))
     }
 
-    /// Fills a page with uncompressed batches.
+    /// Fills `page`, the fetch result for one partition, with uncompressed batches.
     async fn read_plain(
         &self,
         at: TopicPartition,

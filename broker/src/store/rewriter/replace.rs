@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 pub(in crate::store) struct Replace {
     pub(in crate::store) partition: TopicPartition,
     /// The high watermark, which is stored in the same transaction as the changes. Compaction
-    /// replaces removed batches with a single placeholder (a gap), and a log cannot be truncated in
-    /// the middle of a gap. After a restart, the stored high watermark shows that the whole gap is
-    /// committed, so the replica does not truncate there.
+    /// replaces removed batches with one placeholder (a gap), and a log cannot be truncated inside
+    /// a gap. A replica never truncates below its high watermark, so storing it protects the gap
+    /// after a restart.
     pub(in crate::store) high_watermark: Offset,
     pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
     pub(in crate::store) clean: Option<Clean>,
@@ -27,9 +27,9 @@ pub(in crate::store) struct Replace {
 }
 
 impl Rewriter {
-    /// Applies all changes in `replace`, or none of them. Returns whether they were applied. They
-    /// are not applied if a batch to be replaced has been deleted or changed in the meantime, or if
-    /// such a batch is in the head while the head is being flushed.
+    /// Applies all changes in `replace`, or none of them, and returns whether they were applied.
+    /// Nothing is applied if one of the old batches has been deleted or changed meanwhile. The same
+    /// holds if one of them is in the head during a flush.
     pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
         let partition = replace.partition;
         let found = self
@@ -71,10 +71,10 @@ impl Rewriter {
         })
     }
 
-    /// Plans how to apply `changes` to batches that are stored in segments. Adds to `rewrite` the
-    /// old extents that contain the changed batches, and the new contents of the range from the
-    /// first changed batch to the last. Returns `None` if the log no longer contains one of the
-    /// batches to be changed.
+    /// Plans how to apply `changes` to batches in segments. The affected range runs from the first
+    /// changed batch to the last. Fills `rewrite` with the old extents (catalog entries) that cover
+    /// this range, and with the range's new batches. Returns `None` if one of the batches to be
+    /// changed is no longer in the log.
     fn plan(&self, mut rewrite: Rewrite, changes: &Changes) -> Result<Option<Rewrite>, StoreError> {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));
@@ -127,10 +127,10 @@ fn can_replace_in_head(
     draft: &Draft<'_>,
     changes: &Changes,
 ) -> bool {
-    // The head stores batches in two tables. During a flush to segments, one table is frozen and
-    // the other, active table receives new rows. Batches cannot be replaced during that time. The
-    // replacements would go into the active table, but a log's rows in the active table must not
-    // have lower offsets than its rows in the frozen table.
+    // The head has two tables. During a flush, one is frozen and the other is active and receives
+    // new rows. A log's rows in the active table must come after its rows in the frozen table. A
+    // replacement would go into the active table and could break that order, so refuse it during a
+    // flush.
     changes.is_empty()
         || (!transaction.head.has_frozen()
             && changed(
@@ -157,10 +157,9 @@ fn replace_in_head(
         |stored| stored.row.header,
         |old, new| {
             replaced.push(old);
-            // A row in the head also carries the changes that its batch made to the idempotent
-            // producers' state. Leave those changes empty in the replacement row. They were already
-            // written to the table `producer_batch` when the replica's row in the table `part` was
-            // saved.
+            // A row in the head also stores its batch's changes to the state of idempotent
+            // producers. The replacement row does not need them. They were written to the table
+            // `producer_batch` when the replica's state was saved.
             new.map(|row| {
                 Arc::new(
                     transaction

@@ -20,9 +20,9 @@ struct Model {
 enum Step {
     /// Append batches with these record counts.
     Append(Vec<u64>),
-    /// Append batches of idempotent producers with these record counts. The second field is a
-    /// producer id. The same write makes the store forget the deduplication state of that
-    /// producer's earlier batches.
+    /// Append batches of idempotent producers, with the record counts in the first field. The same
+    /// write also deletes the earlier deduplication state of the producer whose id is the second
+    /// field.
     Produce(Vec<u64>, u8),
     /// Remove this many batches from the end of the log, then append one batch in a new leader
     /// epoch.
@@ -86,8 +86,8 @@ impl Model {
                     .get(kept)
                     .map_or(self.log_end, Batch::base_offset)
                     .max(self.log_start);
-                // Truncate only at batch boundaries. If `end` is the log start and lies inside a
-                // batch, that batch is kept whole, and `end` moves to the end of the batch.
+                // Truncate only at batch boundaries. `end` lies inside a batch only if it is the
+                // log start. In that case, keep the whole batch and move `end` to the batch's end.
                 self.batches.retain(|batch| batch.base_offset() < end);
                 let end = self
                     .batches

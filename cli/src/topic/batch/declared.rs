@@ -80,9 +80,9 @@ struct Printed {
 }
 
 impl Declared {
-    /// Adds the topics of one document. The fields of the already parsed `document` determine its
-    /// kind. The text is then deserialized again from `from` as that kind, so that errors include a
-    /// line number.
+    /// Adds the topics of one document. `document` is already parsed, and is used only to detect
+    /// its kind. The text is then deserialized again through `from`, so that errors include a line
+    /// number.
     fn add<'de, D: Deserializer<'de>>(
         &mut self,
         document: &Value,

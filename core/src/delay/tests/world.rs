@@ -48,7 +48,7 @@ pub(super) struct Flight {
     pub(super) claim: Claim,
     pub(super) unsent: Vec<(u32, Batch)>,
     pub(super) is_logged: bool,
-    /// Whether the leader that started this delivery has been replaced or has given up on it. The
+    /// Whether this delivery was abandoned, because its leader was replaced or gave up on it. The
     /// delivery's requests still reach the destination.
     pub(super) is_orphan: bool,
 }

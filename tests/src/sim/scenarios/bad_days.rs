@@ -55,9 +55,9 @@ pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The controller becomes unreachable. The two other voters must elect a new controller. They must
-/// not block the election by repeatedly reporting to each other that they have recently heard from
-/// the old controller.
+/// The controller becomes unreachable, and the two other voters must elect a new one. Each voter
+/// may report that it recently heard from the old controller. These reports must not block the
+/// election forever.
 pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;

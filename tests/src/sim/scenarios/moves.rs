@@ -70,9 +70,8 @@ pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower's replica is moved to another broker and then back. The partition's leader has a
-/// stale image, so it might still rely on the log position that the follower reported before the
-/// move.
+/// A follower's replica is moved to another broker and then back. A leader with a stale image might
+/// still rely on the log end that the follower reported before the move.
 pub(super) fn replica_moved_away_and_back(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
     let leader = held[0];

@@ -61,9 +61,9 @@ pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The transaction coordinator is cut off from the followers of its own log just before a
-/// transaction commits. The producer then dies. The coordinator can still reach the partitions that
-/// the transaction wrote to.
+/// Just before a transaction commits, its coordinator is cut off from the followers of its
+/// `__groups` partition. The producer then dies. The coordinator can still reach the partitions
+/// that the transaction wrote to.
 pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
     begin(world)?;
     for _ in 0..3 {

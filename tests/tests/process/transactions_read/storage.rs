@@ -208,8 +208,8 @@ async fn a_backup_has_committed_records_and_offsets_only() {
             committed
         );
     }
-    // Append a transaction, so that the log ends with a transaction marker, and repeat the restore.
-    // Readers never see markers, so the restore would hang if it waited for the last offset to
+    // Append a transaction, so that the log ends with a marker, and repeat the restore. Readers
+    // never see markers, so this checks that the restore does not wait for the last offset to
     // become readable.
     restored
         .transact(&mut restored.producer().await, 9..10, true)
