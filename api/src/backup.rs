@@ -33,8 +33,8 @@ pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
 /// remaining high bits hold the number of the partition in the internal topic that is being
 /// exported.
 const POSITION_BITS: u32 = 48;
-/// The highest valid pagination cursor. A cursor includes the number of a partition of an internal
-/// topic. Both exported internal topics, for groups and for delayed records, have eight partitions.
+/// The highest valid pagination cursor. A cursor includes a partition number of the exported
+/// internal topic, `__groups` or `__later`. Both topics have eight partitions.
 pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
 
 /// Splits a pagination cursor into the partition number of the internal topic and the position
@@ -52,8 +52,8 @@ pub fn cursor(partition: u32, position: u64) -> u64 {
     u64::from(partition) << POSITION_BITS | position
 }
 
-/// Returns the pagination cursor at the start of the partition that follows `partition` in the
-/// internal topic being exported. Returns `None` if `partition` is the last one.
+/// Returns the pagination cursor for the start of the next partition of the exported internal
+/// topic. Returns `None` if `partition` is the last one.
 pub fn cursor_after(partition: u32) -> Option<u64> {
     Some(cursor(partition + 1, 0)).filter(|next| *next <= CURSOR_MAX)
 }
@@ -233,7 +233,7 @@ impl Progress {
         }
     }
 
-    /// Removes all progress at or after the log end `end`.
+    /// Removes the progress that refers to offsets at or after `end`, the log end.
     #[must_use]
     pub fn before(mut self, end: Offset) -> Self {
         self.committed = self
@@ -311,9 +311,9 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns the position of this entry in the paginated listing. The position is a hash of the
-    /// entry's names. A cursor therefore stays valid when groups and consumers are added or
-    /// removed, and it does not reveal any name.
+    /// Returns this entry's sort position in the paginated listing: a hash of its group or
+    /// consumer, topic and partition. A cursor therefore reveals no names, and stays valid when
+    /// groups and consumers are added or removed.
     fn position(&self) -> u64 {
         let mut key =
             serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
@@ -341,8 +341,8 @@ pub struct ProgressPage {
 }
 
 impl ProgressPage {
-    /// Returns the page that starts at the cursor `from`. `all` must contain every progress entry
-    /// of the internal partition that the cursor points into.
+    /// Returns the page that starts at the cursor `from`. A cursor refers to one partition of
+    /// `__groups`, and `all` must contain every progress entry of that partition.
     pub fn of(all: Vec<Progress>, from: u64) -> Self {
         let (partition, from) = split_cursor(from);
         let mut left: Vec<_> = all.into_iter().map(|one| (one.position(), one)).collect();
@@ -394,8 +394,9 @@ pub struct DelayedBatch {
 }
 
 impl DelayedBatch {
-    /// Creates an entry for the encoded `batch`. The entry has no publish id, so it cannot be
-    /// cancelled. It is also not marked as partitioned by record key.
+    /// Creates an entry for the encoded `batch`. `publish_id` is left unset, so the records cannot
+    /// be cancelled. `keyed_among` is left unset too, so their partition does not count as chosen
+    /// by key.
     pub fn new(id: u64, topic: String, partition: u32, due_ms: i64, batch: &[u8]) -> Self {
         Self {
             id,

@@ -146,9 +146,8 @@ async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> St
     }
 }
 
-/// Looks for a broker that reports itself as the controller but is not marked as the controller in
-/// the broker list. Such a mismatch suggests that the list is outdated. Returns a connection to
-/// that broker, if there is one.
+/// Returns a connection to a broker that claims to be the controller although the broker list
+/// disagrees. Such a mismatch suggests that the list is outdated.
 fn better_source(client: &Client, status: &Status) -> Option<Transport> {
     let (controller, _) =
         status

@@ -82,8 +82,8 @@ impl Credentials {
             .unwrap_or_default()
     }
 
-    /// Returns a message for the user if the credentials are unusable. Without this check, the user
-    /// would see only the broker's error that the token is missing.
+    /// Returns an error message if the credentials are unusable. Without this check, the user would
+    /// see only the broker's "missing token" error.
     pub fn fault(&self) -> Option<String> {
         match self {
             Self::Token(token) if !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) => {
@@ -130,10 +130,9 @@ fn is_inside(url: &str) -> bool {
         .and_then(|url| Some(url.domain()?.to_owned()));
     host.is_some_and(
         |host| match host.split('.').collect::<Vec<_>>().as_slice() {
-            // Accept a host name without dots, or a name of the form `SERVICE.pubsub`, where
-            // `pubsub` is the default namespace of a Pubsub installation. The latter is safe
-            // because `pubsub` is not a top-level domain. Any other `SERVICE.NAMESPACE` name could
-            // be a public domain, so longer names must contain the label `svc`.
+            // Accept a host name without dots. Also accept `SERVICE.pubsub`, because `pubsub` is
+            // the default namespace and is not a top-level domain. Any other `SERVICE.NAMESPACE`
+            // could be a public domain, so all other names must contain the label `svc`.
             [_] | [_, "pubsub"] => true,
             labels => labels.contains(&"svc"),
         },
@@ -155,7 +154,7 @@ struct Shown {
 }
 
 impl Bearer {
-    /// Called when the broker at `url` has required a token. Returns whether the pod's service
+    /// Called when the broker at `url` requires authentication. Returns whether the pod's service
     /// account token may be sent to that broker. If so, later requests include the token.
     pub(crate) fn ask(&self, credentials: &Credentials, url: &str) -> bool {
         let has_one = matches!(credentials, Credentials::Pod(_)) && is_inside(url);

@@ -18,8 +18,7 @@ use std::fmt::Write;
 pub const PEER_AUTH_HEADER: &str = "x-pubsub-auth";
 
 /// The value of the signature header if the cluster has no secret. The header is required even
-/// then, because web pages cannot send it. A page in a browser therefore cannot call a peer
-/// listener on a loopback address.
+/// then. Web pages cannot send it, so a page in a local browser cannot call the peer listener.
 pub const UNSIGNED: &str = "unsigned";
 
 /// The minimum length of a cluster secret. A shorter secret might be guessed.

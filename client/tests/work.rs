@@ -392,8 +392,8 @@ async fn a_worker_goes_on_after_an_outage_and_forgets_nothing() {
     let queue = Queue::of(0..2);
     let worker = queue.worker(until_empty()).await;
     let handler = async |_| {
-        // Simulate an outage that fails 30 attempts. That is more than the retries of a single
-        // request can use up before the request's deadline.
+        // Simulate an outage that fails the next 30 attempts. A single request reaches its deadline
+        // before it has retried that often.
         queue.outage.store(30, Ordering::SeqCst);
         Ok(())
     };

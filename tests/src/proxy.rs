@@ -100,8 +100,8 @@ impl Proxies {
         runtime.spawn(async move {
             while let Some(listener) = opened(listen, target).await {
                 // Close the proxy's listener only if the broker really refuses connections. A
-                // `gone` notification alone is not enough, because it may be a late one about the
-                // broker's previous process.
+                // `gone` notification is not enough, because it may refer to the broker's previous
+                // process.
                 while TcpStream::connect(target).await.is_ok() {
                     tokio::select! {
                         () = accept(&listener, to, target, &callers, &faults, &gone) => {}

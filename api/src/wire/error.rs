@@ -1,7 +1,7 @@
 //! The problem body (RFC 9457) that carries an error of the client API.
 
-// Structs in this module have fields of the deprecated type `ErrorCode`, which are part of the
-// released API.
+// Some structs in this module have fields of the deprecated type `ErrorCode`. Those fields must
+// stay, because they are part of the released API.
 #![allow(deprecated)]
 
 mod code;

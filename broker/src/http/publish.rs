@@ -114,9 +114,9 @@ pub(crate) async fn publish(
     let deadline = Instant::now() + wanted.timeout;
     let topic = app.user_topic(&bytes.cx, &name).await?;
     if let Some(partition) = wanted.partition {
-        // If another broker forwarded this request, that broker has already seen the partition in
-        // its metadata. An unknown partition then only means that this broker's metadata is out of
-        // date, so return a retryable error.
+        // If this request was forwarded, the forwarding broker has already seen the partition. If
+        // this broker does not know the partition, its metadata is merely out of date, so return a
+        // retryable error.
         let soon = || {
             unavailable(format!(
                 "partition {partition} is new, and this broker has not received its metadata \
@@ -206,8 +206,9 @@ pub(crate) async fn publish(
 struct Publish<'a> {
     app: &'a App,
     topic: &'a Topic,
-    /// The partition count and partitioner that place the records. They are the topic's current
-    /// ones, except in a retry with an idempotency key, which reuses those of the first attempt.
+    /// The partition count and partitioner that choose each record's partition. Normally these are
+    /// the topic's current settings. A retry with an idempotency key uses the settings of its first
+    /// attempt.
     layout: Layout,
     wanted: PublishOptions,
     deadline: Instant,
@@ -386,9 +387,8 @@ impl Publish<'_> {
     }
 
     /// Rejects a request that has an expected offset or a producer sequence number, but neither a
-    /// partition nor a record key. An expected offset or a sequence number applies to one specific
-    /// partition. Without a partition or a key, the broker would choose the partition round-robin,
-    /// so a retry could go to a different partition.
+    /// partition nor a record key. Both numbers apply to one specific partition. The broker would
+    /// choose the partition round-robin, so a retry could go to a different one.
     fn check_place(&self, idempotent: bool, keyed: bool) -> ServiceResult<()> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());
@@ -401,9 +401,8 @@ impl Publish<'_> {
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
-    /// Rejects a request that has an expected offset or a producer sequence number, if its records
-    /// belong to several partitions. `all` returns whether a predicate holds for every record of
-    /// the request.
+    /// Rejects a request that spans several partitions and has an expected offset or a producer
+    /// sequence number. The callback `all` tests a predicate on every record of the request.
     fn check_places(
         &self,
         all: impl Fn(&mut dyn FnMut(&NewRecord<'_>) -> bool) -> bool,

@@ -28,9 +28,9 @@ const REPLICAS_WAIT: Duration = Duration::from_millis(2_000);
 /// broker waits on the client's behalf, because clients do not retry after a disk-full error.
 const FULL_LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a forwarded publish waits for new cluster metadata that makes this broker the leader.
-/// The wait is short for two reasons. The forwarding broker retries by itself, and it waits only
-/// briefly for a response from a leader that has been replaced.
+/// How long a broker retries a publish that another broker forwarded to it, for example while
+/// waiting to become the leader. The time is short because the forwarding broker retries too, and
+/// waits only briefly for a replaced leader.
 const FORWARDED_WAIT: Duration = Duration::from_millis(150);
 
 /// Batches of at least this size, in bytes, are compressed before they are sent to the leader. This
@@ -43,9 +43,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long to wait for a replaced leader to respond to requests in flight.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
 
-/// How long to wait for the response of a replaced leader that is still alive, in addition to
-/// `REPLACED_GRACE`. The longer wait is worthwhile because, after a planned handover, the old
-/// leader always responds eventually.
+/// The additional time to wait for a replaced leader's response, beyond `REPLACED_GRACE`, if that
+/// leader is still alive. After a planned handover, the old leader always responds eventually.
 const HANDED_OVER_GRACE: Duration = Duration::from_secs(3);
 
 /// An append that waits for its acknowledgement.
@@ -159,7 +158,8 @@ impl Append<'_> {
         }
     }
 
-    /// Compresses a large batch if the topic asks for it, and sets the topic's timestamp type.
+    /// Compresses a large batch if the topic has compression enabled, and sets the batch's
+    /// timestamp type from the topic's settings.
     fn prepare(&self, batch: Batch) -> Batch {
         let is_large = batch.bytes().len() >= COMPRESSED_HERE_BYTES;
         let compression = self.topic.entry.config.compression.filter(|_| is_large);
@@ -262,8 +262,8 @@ impl Append<'_> {
             .await
             .is_none()
         {
-            // The leader was not replaced before the deadline. Never complete, so that the
-            // forwarded request fails with its own timeout error.
+            // The leader was not replaced before the deadline. Wait forever, so that the caller
+            // gets the forwarded request's own timeout error.
             std::future::pending::<()>().await;
         }
 
@@ -328,8 +328,8 @@ pub(crate) fn together(failed: Vec<ServiceError>, any_stored: bool) -> Option<Se
     Some(partly(first, why))
 }
 
-/// Marks an error as ambiguous, because another part of the request was or may have been published.
-/// The error's message and status are adjusted so that they do not claim that nothing was written.
+/// Marks an error as ambiguous, because another part of the request may have been stored. Adjusts
+/// the message and the status, which would otherwise claim that nothing was written.
 pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     let was_ambiguous = is_ambiguous(&error);
     let rest = if was_ambiguous {
@@ -339,8 +339,8 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     };
     let text = format!("{why}; {rest}: {}", error.0.detail);
 
-    // Status 503 promises the client that the request had no effect. That is no longer true, so
-    // replace the error with `OutcomeUnknown`.
+    // Status 503 promises the client that the request had no effect. Here part of the request may
+    // have been stored, so replace the error with `OutcomeUnknown`.
     if error.0.status == 503 && !was_ambiguous {
         let unknown = ServiceError::new(ProblemCode::OutcomeUnknown, text);
         return match error.0.partition {
@@ -462,8 +462,8 @@ impl Service {
         self.broker.image()?.partition(at)?.leader
     }
 
-    /// Stores a batch in the internal topic of delayed records, on behalf of a caller who may
-    /// publish to `topic`.
+    /// Stores a batch of delayed records in `__later`, after checking that the caller may publish
+    /// to `topic`.
     ///
     /// # Errors
     /// As [`Append::run`].

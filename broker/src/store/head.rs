@@ -109,7 +109,8 @@ pub(super) struct Head {
 
 impl Head {
     /// Reads both head tables, and calls `found` with the replica id and the contents of each row.
-    /// Returns the head's state, and the digest that the file's other tables are expected to have.
+    /// Returns the head's state, and the expected digest (checksum) of the other tables in
+    /// `pubsub.sqlite`.
     pub(super) fn load(
         sql: &Connection,
         mut found: impl FnMut(i64, HeadRow),
@@ -141,10 +142,9 @@ impl Head {
                     )));
                 }
 
-                // Find the digest of the most recent commit. A commit stores its digest either in
-                // the table `volume` or in its last new head row. A row whose id is at least
-                // `next_id` was inserted after all digests seen so far were saved, so its digest is
-                // newer.
+                // Find the digest of the most recent commit. Each commit stores its digest either
+                // in the table `volume` or in its last new head row. A row with an id of at least
+                // `next_id` is newer than every digest seen so far.
                 if id >= head.next_id {
                     head.next_id = (id | 1).saturating_add(1);
                     newest_digest = stored.get(14)?;
@@ -166,8 +166,8 @@ impl Head {
         self.digests[0] ^ self.digests[1] ^ i64::from(self.active == 1)
     }
 
-    /// Stores the file's digest for a commit that inserts no head row. `others` is the digest of
-    /// the other tables.
+    /// Stores the digest (checksum) of `pubsub.sqlite` for a commit that inserts no head row.
+    /// `others` is the digest of all tables outside the head.
     pub(super) fn save_digest(&self, sql: &Connection, others: i64) -> rusqlite::Result<()> {
         sql.prepare_cached("UPDATE volume SET digest = ?1, next_head_id = ?2")?
             .execute([others ^ self.digest() ^ self.next_id, self.next_id])?;

@@ -13,9 +13,9 @@ use uuid::Uuid;
 /// Reads the volume's identity, or initializes a new volume. Also returns the boot count that was
 /// last stored in the records file, `pubsub.sqlite`.
 ///
-/// The identity and the boot count are stored both in the election state and in the records file.
-/// Comparing the two detects a records file that is lost or outdated. Otherwise the cluster would
-/// assume that such a broker still has all its records.
+/// Both the election state and the records file store the identity and the boot count. Comparing
+/// them detects a lost or outdated records file. Without this check, the cluster would assume that
+/// the broker still has all its records.
 pub(super) fn identify(
     paths: &Paths,
     records: &Connection,
@@ -42,9 +42,9 @@ pub(super) fn identify(
         let boot = compare(paths, records, &hard, known)?;
         return Ok((hard, boot));
     }
-    // No election state was found, so the volume should be new. An empty records file may be
-    // reused, because an interrupted initialization leaves one behind. A records file that has
-    // replicas is an error.
+    // No election state was found, so the volume should be new. An interrupted initialization may
+    // have left an empty `pubsub.sqlite`, which can be reused. If that file contains replicas, the
+    // volume is inconsistent.
     let used: bool = records
         .query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0))
         .map_err(failed)?;

@@ -18,11 +18,13 @@ use uuid::Uuid;
 const PRODUCER_BYTES: usize = 22;
 const FORGOTTEN_BYTES: usize = 24;
 
-/// Encodes a batch's change to the producer state. The encoding has two parts. The first is the
-/// batch's producer: id (nil if there is none), epoch and first sequence. The second is
-/// `forgotten`, as pairs of a producer id and an offset: after this batch, that producer's batches
-/// below that offset are forgotten. The encoding is empty if there is no producer and nothing to
-/// forget.
+/// Encodes a batch's change to the producer state. The result has two parts:
+///
+/// 1. The batch's producer: id (nil if there is none), epoch and first sequence.
+/// 2. `forgotten`: pairs of a producer id and an offset. That producer's batches below the offset
+///    are no longer remembered for deduplication.
+///
+/// The result is empty if there is no producer and `forgotten` is empty.
 pub(super) fn encode(producer: Option<Producer>, forgotten: &[(Uuid, Offset)]) -> Box<[u8]> {
     if producer.is_none() && forgotten.is_empty() {
         return Box::default();

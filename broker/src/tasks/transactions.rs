@@ -27,9 +27,8 @@ enum Target {
     Group(GroupId),
 }
 
-/// Completes the transactions received from `decided`, until cancelled. Each transaction is
-/// completed in its own task, so that a transaction that waits for an offline partition does not
-/// block other transactions.
+/// Completes the transactions received from `decided`, until cancelled. Each transaction gets its
+/// own task, so that waiting for an offline partition does not block other transactions.
 ///
 /// # Errors
 /// None: failures are retried.
@@ -78,9 +77,9 @@ async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
     }
 }
 
-/// Writes a transaction's commit or abort marker to one partition or group. It retries without a
-/// limit, because the decision to commit or abort is final, and readers of the target are blocked
-/// until the marker is written.
+/// Writes a transaction's commit or abort marker to one partition or group, and retries until it
+/// succeeds. The decision to commit or abort is final, and the target's readers are blocked until
+/// the marker is written.
 async fn write_marker(service: &Service, ending: &Ending, target: Target) {
     let mut pause = PAUSE_MIN;
     let mut has_warned = false;

@@ -57,8 +57,8 @@ fn gravity(error: &PublishError) -> u8 {
 }
 
 /// If a broker rejected a whole batch because of one record, returns that record's input line. Also
-/// removes the record's position in the batch from the field path in `error`, so that the path
-/// names only the field within the record.
+/// strips the prefix `body.records.INDEX` from the field path in `error`, leaving only the field
+/// within the record.
 fn line_of(error: &mut PublishError, failed: &[Failed]) -> Option<u64> {
     let text = error.to_string();
     let PublishError::No(CallError::Refused { problem, .. }) = error else {
@@ -118,9 +118,9 @@ mod tests {
         assert!(failures.is_sorted_by(|one, other| gravity(one) < gravity(other)));
     }
 
-    /// Calls `line_of` for a failure in which input lines 5 to 7 were rejected with `problem`, and
-    /// line 8 with an unrelated error. Returns the line that it found and the resulting error
-    /// message.
+    /// Calls `line_of` for a publish in which input lines 5 to 7 failed with `problem`, and line 8
+    /// failed with an unrelated error. Returns the input line that `line_of` blames, and the
+    /// resulting error message.
     fn refused(problem: Problem) -> (Option<u64>, String) {
         let refused = |problem| {
             PublishError::No(CallError::Refused {

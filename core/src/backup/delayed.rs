@@ -12,9 +12,9 @@ use pubsub_api::backup::{
 };
 use sha2::{Digest, Sha256};
 
-/// Builds one page of a backup of delayed records. `batches` come from one partition of the
-/// internal topic that stores delayed records. `log` is the range of committed offsets of that
-/// partition, looked up after the batches were read.
+/// Builds one page of a backup of delayed records. `batches` were read from `partition` of
+/// `__later`. `log` is that partition's range of committed offsets, looked up after the batches
+/// were read.
 pub fn delayed_page(
     partition: u32,
     batches: &[Batch],
@@ -78,8 +78,8 @@ fn delayed(id: u64, topic: String, wait: &Wait, record: &Record<'_>) -> DelayedB
     batch
 }
 
-/// Converts delayed records from a backup into a batch for the internal topic that stores delayed
-/// records. Each record keeps its due time, and is due immediately if that time has passed.
+/// Converts delayed records from a backup into a batch for `__later`. Each record keeps its due
+/// time, and is due immediately if that time has passed.
 ///
 /// # Errors
 /// Returns an [`ImportError`] if the import has too many batches, an invalid batch, or a sequence

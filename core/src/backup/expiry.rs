@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 /// Returns the indices of the backups that started before `cutoff_ms`, except the newest backup of
-/// each series. A series consists of the backups of the same topics of one cluster.
+/// each series. Backups belong to the same series if they cover the same cluster and the same
+/// topics.
 ///
 /// Keeping only the newest backup overall would be unsafe. After a cluster is reinstalled, the
 /// newest backup is empty, and the last backup that contains the data could then be deleted.

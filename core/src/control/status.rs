@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Status {
     /// The controller that this broker recently heard from, or this broker if it is the controller.
     pub controller: Option<BrokerId>,
-    /// The highest controller epoch that this broker has seen. A controller reports its own epoch
-    /// instead.
+    /// The highest controller epoch that this broker has seen. If this broker is the controller,
+    /// its own epoch.
     pub epoch: ControllerEpoch,
     /// Whether this broker is the controller and has committed the first image of its epoch.
     pub leading: bool,

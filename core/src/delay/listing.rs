@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::str::FromStr;
 use uuid::Uuid;
 
-/// A request about one topic's delayed records, sent to the leader of a partition of the internal
-/// topic that stores them.
+/// A request about one topic's delayed records. It is sent to the leader of a partition of
+/// `__later`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DelayedQuery {
     /// Lists the topic's pending publishes without their records. The response is a [`Summary`].
@@ -32,7 +32,7 @@ pub enum DelayedQuery {
     Cancel(Option<Uuid>),
 }
 
-/// A topic's pending delayed records in one partition of the internal topic.
+/// A topic's pending delayed records in one partition of `__later`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The total number of pending records.
@@ -68,8 +68,8 @@ pub struct Found {
     pub partition: u32,
 }
 
-/// The position of a delayed record in the listing. It stays valid if the record is moved within
-/// the internal log, and across leader changes.
+/// The position of a delayed record in the listing. It stays valid across leader changes, and if
+/// the record is moved within `__later`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     /// The record's due time, in milliseconds since the Unix epoch. See [`Listed::due_ms`].
@@ -92,8 +92,8 @@ impl Cursor {
         index: 0,
     };
 
-    /// Returns the query for one partition (`source`) of the internal topic. The query lists the
-    /// publishes that may belong on a page of `limit` records that starts at this cursor.
+    /// Returns the query for partition `source` of `__later`. The query lists the candidates for
+    /// the page of `limit` records that starts at this cursor.
     pub fn query(self, source: u32, limit: u32) -> DelayedQuery {
         let from = match source.cmp(&self.source) {
             std::cmp::Ordering::Less => (self.due_ms.saturating_add(1), 0),
@@ -151,8 +151,8 @@ pub struct Plan {
 }
 
 /// Merges the responses to [`Cursor::query`] into a page of at most `limit` records. `summaries`
-/// has one response per partition of the internal topic, in partition order. The publishes on the
-/// page total at most `bytes_max` bytes, unless the page has only one publish.
+/// has one response per partition of `__later`, in partition order. The page holds at most
+/// `bytes_max` bytes, but a single publish may exceed that limit.
 pub fn plan(summaries: &[Summary], from: Cursor, limit: u32, bytes_max: usize) -> Plan {
     let mut all = Vec::new();
     for (source, summary) in (0..).zip(summaries) {

@@ -1,8 +1,9 @@
-//! The pending delayed publishes in one partition of the internal topic. They are indexed by
-//! offset, and within each destination topic by due time and by id.
+//! The pending delayed publishes in one partition of `__later`. They are indexed by offset, and
+//! within each destination topic by due time and by id.
 //!
-//! A publish is identified by its origin, which is the offset at which it was first stored. Moving
-//! a publish to the end of the log therefore changes only the index by offset.
+//! A publish may be moved to the end of the log, so that the log can be trimmed. It is identified
+//! by its *origin*, the offset at which it was first stored. A move therefore changes only the
+//! index by offset.
 
 use super::listing::{Listed, Summary};
 use super::{DeliveryOrder, Due};
@@ -31,9 +32,9 @@ impl Held {
     }
 }
 
-/// Returns a 64-bit digest of an id. Only the digest is kept in memory. A topic has at most four
-/// million pending publishes, so at most one cancellation in four trillion matches the wrong
-/// publish.
+/// Returns a 64-bit digest of a publish id. Only the digest is kept in memory, so a cancellation
+/// could match the wrong publish. With at most four million pending publishes per topic, the chance
+/// is at most one in four trillion.
 pub(super) fn short_id(id: Uuid) -> u64 {
     let (high, low) = id.as_u64_pair();
     high ^ low
@@ -161,7 +162,7 @@ impl Pending {
         origins.filter_map(|origin| self.find(origin))
     }
 
-    /// Returns the current offsets of the given publishes, in delivery order.
+    /// Returns the current offsets in `__later` of the given publishes, in delivery order.
     pub(super) fn offsets(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
         places
             .iter()

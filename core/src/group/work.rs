@@ -213,8 +213,7 @@ pub struct OpenRecords {
     /// runs release 0.2.0 reports 0.
     #[serde(default)]
     pub finished: u64,
-    /// The offset after the highest finished offset, if a lower offset is still unfinished.
-    /// Otherwise 0.
+    /// If jobs were finished out of order, the offset after the highest finished job. Otherwise 0.
     #[serde(default)]
     pub finished_end: Offset,
 }
@@ -254,7 +253,7 @@ pub struct Peek {
     /// Whether the group receives only its own dead letters, or also those of other groups.
     #[serde(default)]
     pub dead_letters: DeadLetterMode,
-    /// The names of the group's other topics that use the scanned topic as their dead-letter topic.
+    /// The group's other topics whose dead letters go to the scanned topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dead_letters_of: Vec<TopicName>,
     /// What the coordinator does with the result.

@@ -1,5 +1,5 @@
 //! The `Tenant` resource, which makes a namespace a tenant, and the `TenantUsage` resource. A
-//! `TenantUsage` is a copy of the `Tenant`'s status that the users of that namespace can read.
+//! `TenantUsage` copies the `Tenant`'s status, so that the users of the namespace can read it.
 
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 

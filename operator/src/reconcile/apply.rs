@@ -10,8 +10,8 @@ use pubsub_core::wire::error::ProblemCode;
 use tracing::{info, warn};
 
 impl Pass<'_> {
-    /// Creates the topic. Returns `None` on success, or the outcome of the pass if the request
-    /// failed.
+    /// Creates the topic on the brokers. Returns `None` on success. If the request fails, returns
+    /// the outcome of this reconciliation.
     pub(super) async fn create(&mut self, request: &TopicCreation) -> Option<Found> {
         let options = options(&self.topic.spec, &[]);
         let request = request
@@ -71,8 +71,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Changes the topic. Returns `None` on success, or the outcome of the pass if the request
-    /// failed.
+    /// Changes the topic on the brokers. Returns `None` on success. If the request fails, returns
+    /// the outcome of this reconciliation.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
         let options = options(&self.topic.spec, &change.differences);
         let patch = change

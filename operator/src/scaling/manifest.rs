@@ -133,10 +133,10 @@ pub(super) fn count(value: &Value) -> Option<u32> {
 
 /// Returns new `managedFields` for the StatefulSet, or `None` if they need no change.
 ///
-/// In the result, the fields that were set by the tool that originally installed the StatefulSet
-/// belong to the field manager [`INSTALLER`], with server-side apply. Server-side apply removes
-/// only fields that its manager owns. Without this reassignment, a setting that is removed from the
-/// chart's values would therefore stay in the StatefulSet.
+/// The result transfers the fields of the original installation tool to the field manager
+/// [`INSTALLER`], as if set by server-side apply. Server-side apply removes only fields that its
+/// manager owns. Without the transfer, a setting that is removed from the chart's values would stay
+/// in the StatefulSet.
 pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     let is_installer = |entry: &Value| {
         let by_name =

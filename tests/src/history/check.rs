@@ -180,8 +180,8 @@ fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
     broken
 }
 
-/// Finds acknowledged records whose partition is missing from the final state although its topic
-/// was not deleted.
+/// Finds acknowledged records whose partition is missing from the final state. Ignores records
+/// whose topic may have been deleted after the publish.
 fn vanished(history: &History, ending: &Ending, deletions: &Deletions<'_>) -> Vec<Violation> {
     let there = |place: &Place| {
         ending

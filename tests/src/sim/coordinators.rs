@@ -20,14 +20,13 @@ const TOPIC: &str = "groups";
 /// How long the coordinator waits for an append to complete or for its leadership to be confirmed,
 /// in milliseconds.
 const TIMEOUT_MS: u64 = 6_000;
-/// The coordinator's log is trimmed when it exceeds twice the size of the groups' current state by
+/// The coordinator's log is trimmed once it is larger than twice the groups' current state plus
 /// this many bytes. The value is small, so that trimming happens often.
 const SPARE_BYTES: usize = 4_000;
 /// The delay before a failed load of the log is retried, in milliseconds.
 const LOAD_AGAIN_MS: u64 = 100;
 
-/// The groups that a broker process coordinates during one leader epoch of the partition that
-/// stores them.
+/// A broker process's group coordinator for one leader epoch of the groups' partition.
 #[derive(Debug)]
 pub struct Coordinated {
     leader_epoch: LeaderEpoch,
@@ -174,9 +173,9 @@ impl World {
         }
         let local = process.clock.local(self.now);
         if let Some(mut groups) = was.and_then(|held| held.groups) {
-            // The old coordinator is shutting down, so its pending requests must fail. This takes
-            // two steps of its state machine. The first step fails the in-flight operation, and the
-            // second step fails the requests that were queued behind that operation.
+            // The old coordinator is shutting down, so fail its pending requests. This takes two
+            // steps of its state machine: one for the operation in flight, and one for the requests
+            // queued behind it.
             for _ in 0..2 {
                 for action in groups.step(
                     local,
@@ -290,8 +289,8 @@ impl World {
     }
 
     /// Appends a coordinator's batch, unless the leader epoch has changed since the batch was
-    /// created. The coordinator of a later epoch has already loaded the log, and a stale batch must
-    /// not be written after that coordinator's newer records.
+    /// created. Otherwise the stale batch could be written after a newer coordinator has loaded the
+    /// log and appended its own records.
     fn append_in_term(&mut self, id: BrokerId, ticket: Ticket, batch: Batch) -> Checked {
         let (Some(partition), Some(waits)) = (
             self.groups_partition(),
@@ -321,8 +320,7 @@ impl World {
     /// append did not come from a coordinator.
     ///
     /// # Errors
-    /// Completing the append can make the coordinator respond to group members. Fails if one of
-    /// those responses violates an invariant.
+    /// Fails if the coordinator then sends a group member a response that violates an invariant.
     pub(crate) fn groups_appended(
         &mut self,
         id: BrokerId,
@@ -349,8 +347,7 @@ impl World {
     /// confirm its leadership.
     ///
     /// # Errors
-    /// The confirmation can make the coordinator respond to group members. Fails if one of those
-    /// responses violates an invariant.
+    /// Fails if the coordinator then sends a group member a response that violates an invariant.
     pub(crate) fn groups_confirmed(
         &mut self,
         id: BrokerId,
@@ -483,9 +480,9 @@ impl World {
             groups: Some(groups),
         }) = held
         else {
-            // This broker is not the coordinator, or is still loading the log. Reject new requests.
-            // All other inputs can be ignored, because any request from an earlier leader epoch
-            // already got its response when that epoch ended.
+            // This broker is not the coordinator, or is still loading the log. Reject new requests
+            // and ignore all other inputs. Requests from an earlier leader epoch already got their
+            // responses when that epoch ended.
             return match input {
                 Input::Request { ticket, .. } => {
                     self.member_answered(ticket, Err(pubsub_core::group::GroupError::Unavailable))

@@ -13,9 +13,8 @@ use pubsub_core::peer::Change;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// The user agent prefixes of older Rust clients. These clients cannot parse a grant that has
-/// users, user groups or the `monitor` permission, so those parts are removed from the grants that
-/// they receive.
+/// The user agent prefixes of older Rust clients. These clients cannot parse users, user groups or
+/// the `monitor` permission in a grant, so responses to them omit those parts.
 const OLDER_CLIENTS: [&str; 2] = ["pubsub-client/0.1.", "pubsub-client/0.2."];
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.

@@ -110,9 +110,8 @@ impl Publish<'_> {
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
 
-    /// Returns where and when to store the request's delayed records. If the internal topic for
-    /// delayed records does not exist yet, this asks the cluster to create the topic, and waits
-    /// until it exists.
+    /// Returns where and when to store the request's delayed records. If `__later` does not exist
+    /// yet, requests its creation and waits for it.
     async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;

@@ -40,22 +40,21 @@ const AHEAD_RECORDS: u32 = 200;
 /// number of records.
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// The threshold for reading ahead. If the records that a worker takes from one partition span
-/// fewer offsets than this, the following records are also read into the cache. Otherwise only the
-/// records in the span are read.
+/// The threshold for reading ahead. If a worker's jobs in one partition span fewer offsets than
+/// this, the records after them are also read into the cache.
 const AHEAD_SPAN_MAX: u32 = 8;
 
-/// The maximum age of a cached page (the result of an earlier read from the log) from which a
-/// record may be redelivered. If the page is older, the record is read from the log again, because
-/// it may have been deleted in the meantime.
+/// The maximum age of a cached page (the result of one read from the log) that may be used for a
+/// redelivery. An older page is read again, because the record may have been deleted in the
+/// meantime.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of reading the records of reserved jobs.
 pub(super) struct ReadJobs {
     pub(super) jobs: Vec<Job>,
-    /// The jobs that cannot be delivered. A job is listed in `gone` if its record no longer exists.
-    /// It is listed in `back`, and so returned to the queue, if its record cannot be read now or
-    /// does not fit in the response.
+    /// The jobs that cannot be delivered. `gone` lists the jobs whose records no longer exist.
+    /// `back` lists the jobs that return to the queue, because their records cannot be read now or
+    /// do not fit in the response.
     pub(super) undelivered: Verdicts,
     /// The memory that the response may use.
     pub(super) lease: Lease,
@@ -122,12 +121,12 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
             .extend(unread.iter().map(|job| job.receipt));
     }
 
-    // Each job references the whole page (the result of one read from the log) that contains its
-    // record. The memory lease must therefore cover those pages in full until the response is sent.
+    // Each job keeps the whole page (the result of one read from the log) that contains its record.
+    // The memory reservation must therefore cover the full pages until the response is sent.
     lease.resize(page_bytes);
 
-    // The read quota counts records at their stored size, so subtract the per-job overhead of the
-    // response.
+    // The read quota counts records at their stored size, so subtract the overhead that the
+    // response adds to each job.
     let stored_bytes = response_bytes - jobs.len() * (ENVELOPE_BYTES - FRAME_BYTES);
     let topic = taking.topic.name.as_str();
     taking

@@ -10,13 +10,14 @@ use crate::record::transaction::{Marker, TransactionNumber};
 use std::collections::BTreeMap;
 
 /// How long a group remembers that a transaction has ended, in milliseconds. During this time the
-/// group rejects late offset commits of that transaction. The time is far longer than a request
-/// between a transaction's coordinator and a group's coordinator can take.
+/// group rejects late offset commits of that transaction. No request between coordinators can be
+/// delayed for nearly this long.
 const ENDED_KEPT_MS: u64 = TIMEOUT_MS_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct PendingOffsets {
-    /// Keyed by position (reader, topic and partition) and producer id.
+    /// Keyed by `Position` and producer id. A `Position` is a group or consumer, a topic and a
+    /// partition.
     offsets: BTreeMap<(Position, u64), Pending>,
     /// For each group and producer, the last transaction that ended, and when it ended.
     ended: BTreeMap<(GroupId, u64), (TransactionNumber, Mono)>,
@@ -127,9 +128,10 @@ impl PendingOffsets {
     }
 
     /// Remembers that the transaction of `marker` has ended in `group`, so that
-    /// [`Self::require_open`] can reject its late offset commits. Returns the log record that
-    /// stores this fact. Returns `None` if the marker has no transaction number, or if this
-    /// transaction or a later one of the same producer has already ended.
+    /// [`Self::require_open`] can reject its late offset commits. Returns the log record to append.
+    ///
+    /// Returns `None` if the marker has no transaction number, or if the producer has already ended
+    /// this transaction or a later one.
     pub(super) fn remember_end(
         &mut self,
         now: Mono,
@@ -148,8 +150,9 @@ impl PendingOffsets {
         Some(record)
     }
 
-    /// Discards the pending transactional offsets of one reader and partition. Call it when an
-    /// offset is committed there outside a transaction, because that later commit takes precedence.
+    /// Discards the pending transactional offsets for one reader (a group or a consumer) and
+    /// partition. Call it when that reader commits an offset outside a transaction, because the
+    /// later commit takes precedence.
     pub(super) fn supersede(&mut self, at: &Position) -> Vec<Record> {
         if self.offsets.is_empty() {
             return Vec::new();

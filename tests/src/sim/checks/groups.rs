@@ -11,7 +11,7 @@ use pubsub_core::record::{Batch, ValueKind};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The member that was allowed to commit offsets for a partition at some point in the log.
+/// The member that owns a partition, and may therefore commit its offsets.
 #[derive(Clone, Debug)]
 struct Owner {
     name: String,
@@ -25,8 +25,8 @@ pub struct GroupChecks {
     owners: BTreeMap<TopicPartition, Owner>,
     /// The committed offset of each partition.
     positions: BTreeMap<TopicPartition, i64>,
-    /// The history of offset commits, keyed by partition and committed offset. Each entry lists the
-    /// partition's owner and the group epoch for every time that this offset was committed.
+    /// The history of offset commits, keyed by partition and offset. For each commit of that
+    /// offset, the value lists the partition's owner and the group epoch.
     commits: BTreeMap<(TopicPartition, i64), Vec<(Owner, u64)>>,
 }
 

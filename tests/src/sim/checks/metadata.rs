@@ -85,13 +85,17 @@ impl MetadataChecks {
     }
 
     /// Checks the state that a broker is about to sync (`new`) against its previously synced state
-    /// (`old`). Also records that the broker has accepted the image contained in `new`. Returns
-    /// whether a newer image has now been accepted by a majority of the voters.
+    /// (`old`). Also records that the broker has accepted the image in `new`. Returns whether a
+    /// majority of the voters have now accepted a newer image.
     ///
     /// # Errors
-    /// Fails if the broker returns to an older epoch or image (E2), if an epoch has two controllers
-    /// (E1), or if the images do not form a single chain (M1). Also fails if a newly committed
-    /// image is invalid, for example because it lacks an acknowledged admin change (M2).
+    /// Fails if:
+    ///
+    /// - the broker returns to an older epoch or image (E2),
+    /// - an epoch has two controllers (E1),
+    /// - the images do not form a single chain (M1), or
+    /// - a newly committed image is invalid, for example because it lacks an acknowledged admin
+    ///   change (M2).
     pub fn persisted(
         &mut self,
         process: u64,
@@ -112,8 +116,8 @@ impl MetadataChecks {
             )
         })?;
         if new.epoch > old.epoch {
-            // The broker has entered a new epoch. As a candidate, it may build only on images that
-            // it receives with votes in this epoch, so discard the images from earlier votes.
+            // The broker has entered a new epoch, so discard the images that it received with
+            // earlier votes. A candidate may build only on images from votes of its current epoch.
             self.adoptable.remove(&process);
         }
         ensure(
@@ -158,8 +162,8 @@ impl MetadataChecks {
         self.accepted(who, image, volumes_lost)
     }
 
-    /// Records an image that a broker has stored. If no broker has stored this image before, this
-    /// broker must have proposed it, and must be the only proposer in the image's epoch.
+    /// Records an image that a broker has stored. The first broker to store an image must be its
+    /// proposer, and each epoch must have only one proposer.
     fn note_image(&mut self, process: u64, old: &Hard, new: &Hard, image: &Arc<Image>) -> Checked {
         let there = *self.places.entry(image.at).or_insert(image.hash);
         ensure(there == image.hash, Invariant::M1, || {
@@ -291,9 +295,8 @@ impl MetadataChecks {
     /// partition's ISR. Unless a volume was lost, every ISR must also have at least `min_isr`
     /// members.
     ///
-    /// Replicas that are still being added are not required to be in sync. If a partition has fewer
-    /// than `min_isr` other replicas, the required ISR size is the number of those other replicas.
-    /// This can happen when `min_isr` is raised together with the replica count.
+    /// The required ISR size is capped at the number of replicas, not counting those that are still
+    /// being added. The cap matters when `min_isr` is raised together with the replica count.
     fn check_partitions(image: &Image, volumes_lost: bool) -> Checked {
         for (partition, min_isr, entry) in super::logs::partitions(image) {
             ensure(
@@ -324,10 +327,10 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// Checks that an image is consistent with the responses to admin requests (M2). The image must
-    /// contain every topic whose creation was acknowledged earlier, unless the topic was deleted.
-    /// It must not contain any topic whose deletion was acknowledged earlier, or whose creation was
-    /// rejected.
+    /// Checks that an image is consistent with earlier responses to admin requests (M2). If a
+    /// topic's creation was acknowledged, the image must contain the topic, unless it was deleted
+    /// since. If the creation was rejected or the deletion was acknowledged, the image must not
+    /// contain the topic.
     fn check_topics(&self, image: &Image) -> Checked {
         for (topic, (at, name)) in &self.created {
             let gone = self.deletes_asked.contains(name) && image.tombstones.contains_key(topic);
@@ -384,9 +387,12 @@ impl MetadataChecks {
     /// to disk.
     ///
     /// # Errors
-    /// Fails if the message is a vote or an acceptance that the synced state does not support, or
-    /// if the sender votes for two candidates in one epoch (E2). Also fails if the sender is a
-    /// second controller in an epoch (E1), or announces an uncommitted image as committed (M1).
+    /// Fails if the sender:
+    ///
+    /// - reports a vote or an accepted image that it has not synced, or votes for two candidates in
+    ///   one epoch (E2),
+    /// - is a second controller in an epoch (E1), or
+    /// - announces an uncommitted image as committed (M1).
     pub fn sent(&mut self, hard: &Hard, process: u64, to: BrokerId, message: &Message) -> Checked {
         let who = hard.broker_id;
         match message {
@@ -466,8 +472,8 @@ impl MetadataChecks {
     /// committed.
     ///
     /// # Errors
-    /// Fails if the change is missing from the image in which it was acknowledged, or from a later
-    /// committed image, and no other change has undone it (M2).
+    /// Fails if the change is missing from the acknowledged image or from a later committed image
+    /// (M2). A change that was undone by another change may be missing.
     pub fn acknowledged(&mut self, outcome: &Outcome, name: &TopicName, deletes: bool) -> Checked {
         let image = self
             .settled

@@ -1,5 +1,5 @@
-//! Tests that listing dead letters needs the same grants as reading them, and that redriving dead
-//! letters needs the same grants as reading and publishing them.
+//! Tests the grants for dead letters. Listing them needs permission to read them. Redriving them
+//! also needs permission to publish.
 
 use super::{CLUSTER, ask_at, create, granted, root_json};
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! Corrupts one broker's files at random places that a seed selects, in a cluster that uses every
-//! kind of stored state. `make damage` runs all seeds.
+//! Corrupts one broker's files at random places, which a seed selects. The cluster under test uses
+//! every kind of stored state. `make damage` runs all seeds.
 
 use super::inflict::{self, FileDamage};
 use super::{FAST_SCRUBBER, TIMEOUT, await_metric, elect, orders, start, supervise, verify};
@@ -244,8 +244,8 @@ impl Workload {
         }
     }
 
-    /// Returns the state that clients see through broker `via`. The requests are retried only if
-    /// they fail, so a retry never hides a successful response with wrong data.
+    /// Returns the state that clients see through broker `via`. Only failed requests are retried,
+    /// so a retry cannot hide a successful response with wrong data.
     async fn observe(&self, via: u32) -> Vec<Value> {
         eventually("the broker serves", TIMEOUT, async || {
             supervise(&self.cluster, via);

@@ -72,9 +72,9 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
         (first.clone(), true)
     );
 
-    // Enable encryption for the following broker restarts. The former leader must replicate the
-    // idempotency keys that it missed from the new leader. All brokers must then be able to read
-    // the keys back from their encrypted volumes.
+    // Enable encryption for the following broker restarts. The former leader missed some
+    // idempotency keys, and must get them from the new leader. All brokers must then be able to
+    // read the keys back from their encrypted volumes.
     for id in cluster.ids() {
         cluster.set_environment(id, &[("PUBSUB_STORAGE_KEY", STORAGE_KEY)]);
     }
@@ -108,9 +108,8 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
 }
 
 async fn repeat_completes_a_request_that_failed_in_one_partition(cluster: &Arc<Cluster>) {
-    // Require both replicas of each partition to be in sync. After broker 3 is stopped below, only
-    // the partitions without a replica on broker 3 accept records, so the request is stored only in
-    // part.
+    // Require both replicas of each partition to be in sync. Once broker 3 is stopped below, the
+    // partitions with a replica on it reject records. The request is then stored only in part.
     let topic = Topic::create(
         cluster,
         1,

@@ -1,4 +1,5 @@
-//! Dead letters and copies made with the CLI look like their originals in both protocols.
+//! Tests that dead letters, and copies made with the CLI, match their original records when read
+//! over HTTP or Kafka.
 
 use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub};
 use anyhow::ensure;
@@ -12,8 +13,9 @@ use pubsub_tests::kafka::batch::Record;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Publishes records over both protocols, with contents that a conversion between the protocols
-/// would change. Returns the number of Kafka records and the total number of records.
+/// Publishes records over HTTP and Kafka. Their contents are chosen so that a conversion between
+/// the protocols would change them. Returns the number of Kafka records and the total number of
+/// records.
 async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usize) {
     let headers = [
         ("z", Some(&b"1"[..])),
