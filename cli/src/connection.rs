@@ -122,9 +122,8 @@ impl Connection {
 }
 
 /// Probes the broker addresses in order, and makes the transport prefer the first one that
-/// responds. A hung broker still accepts connections. Without the probe, a request to such a broker
-/// would use up the command's whole timeout, and the user would not know whether a requested change
-/// was applied.
+/// responds. A hung broker still accepts connections, so a request to it would use up the command's
+/// whole timeout. The user would then not know whether a requested change was applied.
 async fn skip_hung_brokers(transport: &Transport) {
     let urls = transport.brokers();
     if urls.len() < 2 {

@@ -60,7 +60,7 @@ impl Backoff {
         }
     }
 
-    /// Returns how many retries were granted so far.
+    /// Returns the number of retries so far.
     pub fn retries(&self) -> u32 {
         self.retries
     }

@@ -54,9 +54,9 @@ pub(crate) async fn load_cluster_id(context: &Context) {
 
 /// Reconciles the StatefulSet until the future is dropped, which is safe at any point.
 ///
-/// `client` must use only its configured addresses, and must not learn addresses from brokers. In a
-/// request to a learned address, the client sends the id of the cluster that responded last, which
-/// may be the wrong cluster.
+/// `client` must use only its configured addresses, and must not learn addresses from brokers. A
+/// request to a learned address carries the id of the cluster that last responded to the client.
+/// That may not be the cluster that the operator manages.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let Some(name) = context.config.statefulset.as_deref() else {
         return;

@@ -149,9 +149,9 @@ impl SealedWrite {
             ..draft.part
         };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start, part.verified);
-        // `write.forgotten` lists state of idempotent producers that must be discarded. That change
-        // is normally stored together with one of the write's batches in the head. A write without
-        // batches must update the table `producer_batch` directly instead.
+        // `write.forgotten` lists the idempotent producer state to discard. This change is normally
+        // stored in the head, together with one of the write's batches. If the write has no
+        // batches, update the table `producer_batch` directly.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
         let removes = write.truncate_to.is_some() || forgets || !write.resolved.is_empty();
         if before.map(essentials) != Some(essentials(draft.part)) || removes {

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 /// How long to wait for the other brokers to start and elect a controller. After that the process
 /// exits, so that the failure is visible.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait, after a majority of the voters has responded, for confirmation that each of
-/// this broker's partitions has an intact in-sync replica on another broker.
+/// How long to wait for confirmation that each of this broker's partitions has an intact in-sync
+/// replica on another broker. The wait starts once a majority of the voters has responded.
 const COVERAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

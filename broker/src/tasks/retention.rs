@@ -166,10 +166,11 @@ async fn apply_retention(
     now_ms: Option<i64>,
 ) -> Option<i64> {
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
-    // Retention may delete a record late by up to `1 / SLACK_FRACTION` of the age limit. That
-    // tolerance is used in two places, so `slack_ms` is half of it. First, the store may wait until
-    // a whole extent has expired instead of splitting it. Second, the next check is postponed, so
-    // that several batches are trimmed together.
+    // Retention may delete a record late by up to `1 / SLACK_FRACTION` of the age limit. Two delays
+    // share that tolerance, so each gets half:
+    // - The store may wait until a whole extent (range of batches) has expired, instead of
+    //   splitting it.
+    // - The next check is postponed, so that several batches are trimmed together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
     let found = broker
         .inner
@@ -192,9 +193,9 @@ async fn apply_retention(
     old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
 }
 
-/// Returns the time before which no record expires, given the age limit and the timestamp of the
-/// oldest retained record. Returns `None` if that timestamp is unknown, so that the log is scanned
-/// again at the next check.
+/// Returns the earliest time at which a record can expire. `age` is the age limit, and `oldest_ms`
+/// is the timestamp of the oldest retained record. Returns `None` if `oldest_ms` is unknown, so
+/// that the next check scans the log again.
 fn old_at(age: Option<i64>, oldest_ms: Option<i64>) -> Option<i64> {
     // Without an age limit, nothing ever expires.
     oldest_ms.map(|oldest| age.map_or(i64::MAX, |age| oldest.saturating_add(age).saturating_add(1)))

@@ -60,8 +60,8 @@ pub(crate) struct Manifest {
     /// topics' records, so that they never refer to records that the backup lacks.
     #[serde(default)]
     pub(super) state_saved: bool,
-    /// Whether the grants and tenants are to be saved together with consumer progress and delayed
-    /// records.
+    /// Whether the backup should include grants and tenants. They are saved in the same step as
+    /// consumer progress and delayed records.
     #[serde(default)]
     pub(super) with_grants: bool,
     /// The file with the saved grants. Each line holds one grant and its name.
@@ -118,9 +118,9 @@ pub(crate) struct SavedTopic {
     /// The number of records in `delayed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed_records: Option<u64>,
-    /// The end offset of each partition at the time its pending delayed records were saved. The
-    /// partition is saved only up to this offset. Later records could be those same delayed records
-    /// after their delivery, which the backup would then contain twice.
+    /// The end offset of each partition at the time when the pending delayed records were saved.
+    /// The partition is saved only up to this offset. A saved delayed record may be delivered after
+    /// this offset, and the backup would otherwise contain it twice.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,
 }
@@ -335,9 +335,8 @@ impl Manifest {
         write().map_err(|error| at_path("write", &path, &error))
     }
 
-    /// Keeps only the topics in `names`, and removes the grants and tenants from the manifest. If
-    /// `names` is empty, all topics, grants and tenants are kept. Fails if a named topic is not in
-    /// the backup.
+    /// If `names` is not empty, keeps only those topics, and removes the grants and tenants from
+    /// the manifest. Fails if a named topic is not in the backup.
     pub(crate) fn only(&mut self, names: &[String]) -> Result<(), Failure> {
         let is_missing = |name: &&String| !self.topics.iter().any(|topic| topic.name == **name);
         if let Some(name) = names.iter().find(is_missing) {
@@ -387,9 +386,9 @@ impl Manifest {
         }
     }
 
-    /// Returns the key of the series that this backup belongs to. Within a series, a newer backup
-    /// supersedes the older ones. Two backups are in the same series if they have the same cluster
-    /// and the same selection of topics, and if either both or neither of them omit data.
+    /// Returns the key of this backup's series. Within a series, a newer backup supersedes the
+    /// older ones. Backups are in the same series if they agree on the cluster, the selected
+    /// topics, and whether any data was omitted.
     pub(super) fn series(&self) -> (Option<ClusterId>, Vec<String>, bool) {
         (
             self.cluster_id,

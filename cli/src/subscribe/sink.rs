@@ -22,7 +22,9 @@ struct Mark {
     offset: Offset,
 }
 
-/// Writes records, and tracks them until they are delivered.
+/// Writes records to standard output, and tracks each until it is delivered. If `tracks_pipe` is
+/// set, a record is delivered once it has been read from the pipe. Otherwise it is delivered once
+/// it is written.
 #[derive(Debug)]
 pub(super) struct Sink {
     /// Whether a record counts as delivered only after it was read from the pipe.

@@ -86,8 +86,8 @@ impl Log {
         batch.transaction().is_some() && self.aborted.contains(&batch.base_offset())
     }
 
-    /// Compacts the batches that end at or before `to`. Returns how many tombstones and markers are
-    /// left there.
+    /// Compacts the batches that end at or before `to`. Returns how many tombstones and transaction
+    /// markers remain in those batches.
     fn compact(&mut self, to: Offset, settled: Offset, remembered: impl Fn(Offset) -> bool) -> u64 {
         let (old, rest) = self.batches.split_at(
             self.batches

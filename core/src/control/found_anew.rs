@@ -70,9 +70,8 @@ impl Control {
                 self.me
             )
         })?;
-        // Collect the running brokers that still have the volume with which they became voters. The
-        // value is `true` if that volume was restored from an old copy, in which case the broker
-        // cannot vote.
+        // Collect the running voters that still have the volume with which they became voters. Each
+        // maps to `true` if that volume was restored from an old copy. Such a broker cannot vote.
         let seen = std::iter::once(&self.gossip.own).chain(self.gossip.lively(now, &self.timing));
         let running: BTreeMap<BrokerId, bool> = seen
             .filter(|entry| accepted.is_voter(entry.id, entry.storage_id))

@@ -36,8 +36,8 @@ pub struct GossipEntry {
     /// Whether the broker's volume is below the free-space threshold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The initial voters in this broker's configuration. When this broker is the controller, it
-    /// makes any of them a voter again that has lost its vote. Brokers of release 0.3.0 and later
+    /// The initial voters in this broker's configuration. While this broker is the controller, it
+    /// restores the vote of any listed broker that has lost it. Brokers of release 0.3.0 and later
     /// always set this field, so `None` identifies an older broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<BrokerId>>,
@@ -51,8 +51,8 @@ pub struct GossipMessage {
     /// Whether this is the first message of a gossip round. If so, the receiver must respond with
     /// its own `digest`, which lists the versions of the entries that it has.
     pub open: bool,
-    /// The newest counter that the sender knows for each broker's process. Empty in the last
-    /// message.
+    /// For each broker process, the newest version (`GossipEntry::counter`) of its entry that the
+    /// sender has. Empty in the last message of a gossip round.
     pub digest: Vec<(BrokerId, RunId, u64)>,
     /// The entries that the receiver may be missing.
     pub entries: Vec<GossipEntry>,
@@ -85,8 +85,8 @@ impl Gossip {
         }
     }
 
-    /// Removes a broker's gossip entry. Later gossip about that broker is ignored if it has the
-    /// volume `storage_id` and a boot count of at most `boot`.
+    /// Removes a broker's gossip entry. Later gossip entries for that broker are ignored if they
+    /// have the same `storage_id` and a start count of at most `boot`.
     pub(super) fn forget(&mut self, id: BrokerId, storage_id: StorageId, boot: u64) {
         self.others.remove(&id);
         self.forgotten.insert(id, (storage_id, boot));

@@ -24,13 +24,13 @@ pub(crate) struct Timing {
     pub(crate) coordinator: Mono,
     /// How long a candidate waits for votes (GRANT messages) after it has sent CLAIM.
     pub(crate) claim: Mono,
-    /// How long a broker stops yielding to a voter with a higher id after that voter has failed to
-    /// become controller.
+    /// A broker normally leaves the election to a voter with a higher id. If that voter fails to
+    /// become controller, the broker stops yielding to it for this long.
     pub(crate) skip: Mono,
     /// The session timeout, after which an unresponsive broker is fenced.
     pub(crate) session: Mono,
-    /// If a broker refuses two connections at least this far apart, the controller ends that
-    /// broker's session without waiting for the session timeout.
+    /// If two connection attempts to a broker are refused at least this far apart, the controller
+    /// ends that broker's session without waiting for the session timeout.
     pub(crate) refusals: Mono,
     /// After this long without a heartbeat, a broker sends a message to its controller to find out
     /// whether the controller's port refuses connections.
@@ -44,8 +44,8 @@ pub(crate) struct Timing {
     pub(crate) grace: Mono,
     /// The interval between gossip rounds.
     pub(crate) gossip: Mono,
-    /// The interval at which a broker that is not registered and receives no heartbeats sends its
-    /// registration to some of its peers.
+    /// How often an unregistered broker sends its registration to some of its peers while it
+    /// receives no heartbeats.
     pub(crate) announce: Mono,
     /// How long a stopping broker waits for the handover of its leaderships before it stops anyway.
     pub(crate) stop: Mono,
@@ -64,8 +64,8 @@ pub(crate) struct Timing {
     /// its role to that voter. This handover happens only if the configuration option `preempt` is
     /// enabled.
     pub(crate) preempt: Mono,
-    /// How long a broker must have been active with working storage before the controller makes it
-    /// the leader again of the partitions for which it is the preferred leader.
+    /// How long a broker must have been active with working storage before it regains the
+    /// leadership of the partitions for which it is the preferred replica.
     pub(crate) stable: Mono,
     /// How long all brokers must have been active with working storage before a rebalance moves
     /// anything.
@@ -73,9 +73,9 @@ pub(crate) struct Timing {
     /// The controller moves leadership back to preferred replicas for one group of partitions at a
     /// time. This is the interval between two groups.
     pub(crate) balance: Mono,
-    /// How long automatic leader balancing leaves a partition alone. The period starts when the
-    /// balancer attempts to move the partition's leadership, or when an administrator chooses its
-    /// leader.
+    /// How long automatic leader balancing skips a partition. The period starts when the balancer
+    /// attempts to move the partition's leadership, or when an administrator chooses the
+    /// partition's leader.
     pub(crate) hold: Mono,
     /// How long a leader that has paused a partition for a planned leader change waits for its
     /// in-flight publishes to complete.
@@ -92,7 +92,8 @@ pub(crate) struct Timing {
     /// How long to wait for an unresponsive broker before an unclean election, if the topic allows
     /// one.
     pub(crate) abandon: Mono,
-    /// How long after an election the controller waits for all voters to register.
+    /// How long a newly elected controller waits for all voters to register before it creates the
+    /// internal topics. The wait lets their replicas be spread over all brokers.
     pub(crate) settle: Mono,
     /// How long a newly started broker delays an election to wait for responses from all voters,
     /// after a majority has already responded.
@@ -144,8 +145,8 @@ impl Timing {
     }
 
     /// Returns these timeouts, extended for brokers on which one disk sync takes `delay`
-    /// milliseconds. The timeouts grow by multiples of `delay`, because a broker handles no message
-    /// while it syncs, and a write with a checkpoint takes up to four syncs.
+    /// milliseconds. A broker handles no message while it syncs, and a write with an SQLite
+    /// checkpoint takes up to four syncs. The timeouts therefore grow by multiples of `delay`.
     pub(crate) fn allowing(self, delay: Mono) -> Self {
         Self {
             elect: self.elect + 4 * delay,

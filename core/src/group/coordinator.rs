@@ -88,8 +88,8 @@ pub enum Input {
         /// `true` if the records are committed or leadership is confirmed. `false` if the outcome
         /// is unknown.
         sure: bool,
-        /// If the append included a snapshot of the coordinator's state and was committed, the
-        /// offset of the snapshot's first record.
+        /// The offset of the snapshot's first record. Set only if the append was committed and
+        /// included a snapshot of the coordinator's state.
         snapshot_at: Option<Offset>,
     },
     /// An [`Action::Peek`], which scans a partition's next records for a work queue, has completed.
@@ -178,7 +178,7 @@ pub struct Groups {
     transactions: Transactions,
     expiry: Expiry,
 
-    /// The newest metadata.
+    /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
     deleted: BTreeSet<TopicId>,
     /// When all groups were last checked for expired sessions. This periodic check covers the
@@ -202,8 +202,9 @@ impl Groups {
         Self::default()
     }
 
-    /// Creates a state machine for tests, with some of its rules disabled. It compacts its log when
-    /// the log exceeds twice the live state plus `spare_bytes`.
+    /// Creates a state machine for tests, in which `rules` may disable some protocol rules. It
+    /// compacts its log when the log's size exceeds twice the size of the live state, plus
+    /// `spare_bytes`.
     pub fn with(spare_bytes: usize, rules: Rules) -> Self {
         Self {
             members: Memberships::new(rules),
@@ -215,14 +216,13 @@ impl Groups {
         }
     }
 
-    /// Sets a lower bound, derived from the wall clock, for the numbers in job receipts. A receipt
-    /// identifies one delivery of a job to a worker. If the log already has higher numbers,
-    /// numbering continues above those.
+    /// Makes the numbers in job receipts start above a value derived from the wall clock, unless
+    /// the log already has higher numbers. A receipt identifies one delivery of a job to a worker.
     ///
-    /// Receipt numbers must not repeat, and normally the log ensures that. However, the log lacks
-    /// the numbers of work queues that a broker of an older release dropped. After a restore from a
-    /// backup, it also lacks the numbers that the original cluster used. Starting from the clock
-    /// avoids those numbers too.
+    /// Receipt numbers must not repeat. The log normally ensures that, but it can lack used numbers
+    /// in two cases:
+    /// - A broker of an older release dropped a work queue, and the queue's numbers with it.
+    /// - The cluster was restored from a backup, and the original cluster used the numbers.
     pub fn number_receipts_from(&mut self, wall_ms: u64) {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }
@@ -385,8 +385,8 @@ impl Groups {
         self.in_flight = Some(round);
     }
 
-    /// Handles a log append or a leadership confirmation (a round) whose outcome is unknown, and
-    /// fails the requests that were waiting for it.
+    /// Fails the requests that were waiting for `round`, because its outcome is unknown. A round is
+    /// one log append, or one confirmation of leadership.
     fn fail_round(&mut self, now: Mono, round: Round, actions: &mut Vec<Action>) {
         for reply in round.replies {
             let error = if reply.changes {
@@ -398,16 +398,16 @@ impl Groups {
         }
 
         // Postpone copying these jobs to the dead-letter topic, because the log records that mark
-        // them as dead letters may not have been committed. If those records were committed,
-        // replaying the log finds them.
+        // them as dead letters may not have been committed. If they were committed, the coordinator
+        // finds the jobs again when it replays its log.
         for dead_letter in &round.dead_letters {
             self.work
                 .dead_letter_written(now, dead_letter, DeadLetterOutcome::Later);
         }
 
-        // If this round appended nothing and only failed to confirm leadership, the state in memory
-        // still matches the log. Move the round's unwritten transaction markers to the next round,
-        // so that they are written once a later round succeeds.
+        // If this round only tried to confirm leadership and appended nothing, the state in memory
+        // still matches the log. Pass the round's ending transactions to the next round, so that
+        // their markers are written once a round succeeds.
         if !round.appends {
             self.next.endings.extend(round.endings);
             return;
@@ -440,10 +440,9 @@ impl Groups {
         }
         self.sweep(now);
 
-        // Exclude groups that have work queues. These groups never expire, because a work queue
-        // guarantees that no job is lost. In addition, the operator would recreate an expired queue
-        // that belongs to a `Subscription` resource, and the new queue would start again from the
-        // topic's first record.
+        // Groups that have work queues never expire, because a work queue guarantees that no job is
+        // lost. Also, if the queue belonged to a `Subscription` resource, the operator would
+        // recreate it. The new queue would then start again from the topic's first record.
         let mut idle = self.positions.groups();
         idle.retain(|group| !self.members.has_members(group) && !self.work.has_group(group));
         let expired = self.expiry.count_step(now, idle, &mut self.next);
@@ -473,8 +472,8 @@ impl Groups {
     }
 }
 
-/// Emits the replies and other actions that were held back until a log append or leadership
-/// confirmation (a round) had succeeded.
+/// Emits the replies and other actions that were held back until `round` succeeded. A round is one
+/// log append, or one confirmation of leadership.
 fn release(round: Round, snapshot_at: Option<Offset>, actions: &mut Vec<Action>) {
     actions.extend(round.replies.into_iter().map(HeldReply::release));
     actions.extend(round.dead_letters.into_iter().map(Action::WriteDeadLetter));

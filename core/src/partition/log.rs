@@ -87,8 +87,8 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// Appends a batch as part of the disk write `id`. One disk write can change several logs.
-    /// `write` collects its changes to this log, and the batch is added there.
+    /// Appends a batch as part of the disk write `id`, which may change several logs. `write` holds
+    /// that disk write's changes to this log, and the batch is added to `write`.
     pub(super) fn append(&mut self, id: WriteId, write: &mut ReplicaWrite, batch: &Batch) {
         debug_assert_eq!(batch.base_offset(), self.end, "batches are contiguous");
         self.end = batch.end_offset();
@@ -115,9 +115,9 @@ impl Log {
         self.touch(id);
     }
 
-    /// Deletes the whole log and restarts it at offset `at`, as part of the write `id`. The high
-    /// watermark is raised to `at`, because the leader has deleted the records below that offset,
-    /// and a leader deletes only committed records.
+    /// Deletes the whole log and restarts it at offset `at`, as part of the write `id`. The leader
+    /// has deleted the records below `at`, and a leader deletes only committed records. The high
+    /// watermark is therefore raised to `at`.
     pub(super) fn reset(&mut self, id: WriteId, at: Offset) {
         self.forget_above(at);
         self.start = at;
@@ -136,8 +136,8 @@ impl Log {
         let is_known =
             self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
 
-        // If the last record is from the current epoch, it already proves that the log matches the
-        // current leader's, so nothing needs to be stored.
+        // Nothing needs to be stored if the last record is from the current epoch. That record
+        // already proves that this log matches the current leader's log.
         if is_known || self.end == 0 || self.epoch_before(self.end) == epoch {
             return None;
         }
@@ -164,9 +164,8 @@ impl Log {
     }
 
     // Stops counting the records at or above `offset` as synced, because they are being removed.
-    // This includes records that a write in flight is about to sync. Otherwise the new records at
-    // those offsets would count as synced before they are on disk, which is unsafe if this replica
-    // becomes the leader.
+    // Writes in flight stop counting them too. Otherwise new records at those offsets would count
+    // as synced before they are on disk. That would be unsafe if this replica became the leader.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
         for unsynced in &mut self.unsynced {

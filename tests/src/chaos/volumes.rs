@@ -42,7 +42,7 @@ pub(super) async fn leader_lost(world: &World) -> anyhow::Result<()> {
 
 /// Deletes the controller's volume, and waits until that broker is a voter again. A broker with a
 /// new volume regains its vote only after a while. Until then, the test must not delete the volume
-/// of another voter, so this function waits.
+/// of another voter.
 pub(super) async fn voter_lost(world: &World) -> anyhow::Result<()> {
     lose(world, &[world.controller().await?], "voter, the controller").await?;
     voters_whole(world).await

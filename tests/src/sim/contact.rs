@@ -1,6 +1,6 @@
-//! Simulates the check by which each broker determines whether it is still a live member of the
-//! cluster. The discovery service never responds in the simulator, so each broker can use only the
-//! responses of its peers. This tests the harder case for the check.
+//! Simulates how each broker checks whether it is cut off from the cluster. In the simulator, the
+//! discovery service never responds. That is the harder case, because each broker must rely on the
+//! responses of its peers alone.
 
 use super::network::Body;
 use super::world::World;

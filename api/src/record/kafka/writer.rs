@@ -37,7 +37,7 @@ impl Writer {
         self.count += 1;
     }
 
-    /// Finishes a batch that spans `span` offsets.
+    /// Finishes the batch. `span` is the number of offsets that it covers.
     pub(in crate::record) fn finish(
         mut self,
         span: u32,
@@ -60,7 +60,7 @@ impl Writer {
     }
 }
 
-/// Encodes a plain batch as a Kafka batch that spans `span` offsets.
+/// Encodes an uncompressed Pubsub batch as a Kafka batch that covers `span` offsets.
 pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
     let first = plain
         .records()

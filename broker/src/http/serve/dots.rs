@@ -1,6 +1,6 @@
-//! Supports the names `.` and `..`, for example of a group, in URL paths. URL libraries remove such
-//! path segments, even percent-encoded ones. Clients therefore escape these names with the prefix
-//! `%1B`, which this module removes.
+//! Supports `.` and `..` as names in URL paths, for example as a group's name. URL libraries remove
+//! such path segments, even percent-encoded ones. Clients therefore escape these names with the
+//! prefix `%1B`, which this module removes.
 
 use http::Uri;
 use pubsub_core::wire::client::DOT_NAME_PREFIX;

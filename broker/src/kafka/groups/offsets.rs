@@ -77,7 +77,8 @@ pub(in crate::kafka) fn flat<T>(places: &Places<T>) -> impl Iterator<Item = (&st
     })
 }
 
-/// Pairs the partitions of a request with their results, which are in the order of [`flat`].
+/// Pairs the partitions of a request with their results. `codes` must be in the order in which
+/// [`flat`] returns the partitions.
 pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> Places<C> {
     let mut codes = codes.into_iter();
     let of_topic = |(name, partitions): &(String, Vec<(i32, T)>)| {

@@ -29,9 +29,9 @@ impl Conversation {
     ) -> Begun {
         let asked = ListTransactions::read(request, v)?;
         let (service, cx) = self.caller();
-        // Clients normally query every broker and merge the results. The outside port serves
-        // clients that can reach only one address of the cluster, so those clients see only one
-        // broker. On that port, the response therefore lists all transactions of the cluster.
+        // Clients normally query every broker and merge the results. Clients of
+        // `PUBSUB_KAFKA_OUTSIDE_PORT` can reach only one address, so they see only one broker. On
+        // that port, list all transactions of the cluster.
         let all = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let listed = async {

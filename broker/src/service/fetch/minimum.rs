@@ -31,7 +31,8 @@ impl Reading<'_> {
                 return;
             }
 
-            // Each round counts only the records that have arrived since the previous round.
+            // Each iteration counts only the records that have arrived since the previous
+            // iteration.
             let mut uncounted = BTreeMap::<BrokerId, Ranges>::new();
             for slot in &mut slots {
                 if let Some(skipped) = slot.skip_to_end() {

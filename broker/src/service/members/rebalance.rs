@@ -44,7 +44,7 @@ impl Service {
     ) -> Result<(String, String, Opaque), Refused> {
         let (_, id) = member.authorized(cx)?;
         // Keep only the topics that the caller may read. Otherwise a group leader could assign any
-        // topic to its group, and learn that topic's lag from the group's reports.
+        // topic to its group, and then see the group's lag in that topic.
         let readable = |(name, indices): (String, Vec<i32>)| {
             let topic = self.topic_to_read(cx, &name).ok();
             let places = indices

@@ -152,12 +152,12 @@ impl Source<'_> {
         Ok(views.iter().map(|view| view.ends().acked_end).collect())
     }
 
-    /// Returns the range of readable offsets in each partition of the dead-letter topic. `ends`
-    /// optionally lists, by partition, an offset that the range must reach.
+    /// Returns the range of readable offsets in each partition of the dead-letter topic. `ends` may
+    /// give a minimum end offset for each partition.
     ///
     /// # Errors
-    /// 503 if a partition is offline, or if the replica that responds has a high watermark below
-    /// the partition's entry in `ends`.
+    /// 503 if a partition is offline, or if the responding replica's high watermark is below that
+    /// minimum.
     pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
         let partitions = 0..self.dead_letters.partitions();
         let cursors = partitions
@@ -184,8 +184,8 @@ impl Source<'_> {
             .collect())
     }
 
-    /// Returns the id of the coordinator's ledger that records which of this queue's dead letters
-    /// have been redriven.
+    /// Returns the id of this queue's ledger. The coordinator uses the ledger to track which dead
+    /// letters have been redriven.
     pub(super) fn ledger(&self) -> LedgerId {
         LedgerId {
             group: self.group.clone(),
@@ -204,8 +204,8 @@ impl Source<'_> {
         self.service.group(request, coordinator_deadline()).await
     }
 
-    /// Examines up to `records_max` records, beginning at `offsets.start`. Returns the records that
-    /// are dead letters of this queue and for whose offset `wants` returns `true`.
+    /// Examines up to `records_max` records, beginning at `offsets.start`, and returns this queue's
+    /// dead letters among them. Skips the offsets for which `wants` returns `false`.
     ///
     /// # Errors
     /// Any error of a read, and 503 if the replica does not have the first offset yet.
@@ -227,8 +227,8 @@ impl Source<'_> {
         let (mut page, mut bytes_max, mut lease) =
             reading.leased_page(cursor, Instant::now()).await?;
 
-        // Confirm an empty result with a second read. A replica that is removed during a read can
-        // appear empty once, and the redrive would then mark the unread offsets as redriven.
+        // Confirm an empty result with a second read. A replica can appear empty once if it is
+        // removed during the read. The redrive would then mark the unread offsets as redriven.
         if page.batches.is_empty() {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }

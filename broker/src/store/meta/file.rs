@@ -16,11 +16,12 @@ use uuid::Uuid;
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) hard: Hard,
-    /// The boot count (the number of broker starts on this volume) that `pubsub.sqlite` held when
-    /// it was last opened. `None` if it is unknown.
+    /// A copy of the boot count, which is the number of broker starts on this volume. The copy was
+    /// taken from `pubsub.sqlite` when that database was last opened. `None` if the count is
+    /// unknown.
     pub(super) counted: Option<i64>,
-    /// The number of times that the state has been written since the startup numbered `hard.boot`.
-    /// It determines which of the two copies is newer.
+    /// How often the state has been written since the broker's latest start, which `hard.boot`
+    /// counts. Used to decide which of the two files has the newer state.
     pub(super) generation: i64,
 }
 
@@ -83,9 +84,9 @@ impl MetaFile {
     }
 }
 
-/// Verifies one of the two files that store the election state, without changing it. Like
-/// [`super::Copies::newest`], returns the election state and the boot count that `pubsub.sqlite`
-/// had when that state was written.
+/// Verifies one of the two files that store the election state, without changing it. Returns the
+/// same values as [`super::Copies::newest`]: the election state, and the number of broker starts
+/// that `pubsub.sqlite` recorded when that state was written.
 pub(in crate::store) fn verify(path: &Path) -> Result<Option<(Hard, Option<i64>)>, OpenError> {
     let (state, _) = read_verified(&schema::open_reader(path)?, path)?;
     Ok(state.map(|state| (state.hard, state.counted)))
@@ -146,8 +147,9 @@ fn write_volume(connection: &Connection, hard: &Hard) -> Result<(), StoreError> 
     Ok(())
 }
 
-/// Reads the boot count (the number of broker starts on this volume) that `pubsub.sqlite` held when
-/// it was last opened. Returns `None` if the count is unknown.
+/// Reads this file's copy of the boot count, which is the number of broker starts on this volume.
+/// The copy was taken from `pubsub.sqlite` when that database was last opened. Returns `None` if
+/// the count is unknown.
 fn read_counted(connection: &Connection, path: &Path) -> Result<Option<i64>, OpenError> {
     let read = connection
         .query_row("SELECT boot FROM records_file", [], |row| row.get(0))

@@ -16,10 +16,11 @@ pub(in crate::store) struct Restore {
     /// The offsets of `rows`.
     pub(in crate::store) offsets: Range<Offset>,
     pub(in crate::store) rows: Vec<Row>,
-    /// The high watermark to store together with the rows. The rows may include a gap, which is a
-    /// placeholder for batches that compaction removed, and a log cannot be truncated inside a gap.
-    /// After a restart, the stored high watermark shows that the whole gap is committed.
-    /// [`super::Replace`] stores it for the same reason.
+    /// The high watermark to store together with the rows, as [`super::Replace`] does.
+    ///
+    /// The rows may include a gap, which is a placeholder for batches that compaction removed. A
+    /// log cannot be truncated inside a gap. After a restart, the stored high watermark shows that
+    /// the whole gap is committed and so needs no truncation.
     pub(in crate::store) high_watermark: Offset,
     /// Whether to reset the log's compaction progress. This is needed if `rows` may contain records
     /// that compaction had already removed from this replica.

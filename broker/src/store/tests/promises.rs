@@ -449,8 +449,8 @@ async fn a_copy_from_before_a_downgrade_never_wins() {
     let stale = std::fs::read(&paths.meta_copy).unwrap();
     downgrade(dir.path(), Release::V0_3, false).unwrap();
 
-    // Simulate the writes of a 0.3.0 broker that starts once and then promises a new epoch in a
-    // controller election.
+    // Simulate the writes of a 0.3.0 broker that starts once and then votes in a controller
+    // election for a new epoch.
     Connection::open(&paths.records)
         .unwrap()
         .execute_batch("UPDATE volume SET boot = 2")

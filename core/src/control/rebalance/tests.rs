@@ -153,8 +153,8 @@ fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize)
     panic!("the rebalance does not end");
 }
 
-/// Returns two differences between the live brokers, counting only these topics: the highest minus
-/// the lowest number of replicas, and the highest minus the lowest number of leaderships.
+/// Measures how unevenly `topics` are spread over the live brokers. Returns the difference between
+/// the highest and lowest count per broker: first for replicas, then for leaderships.
 fn spread<'a>(
     image: &Image,
     topics: impl Iterator<Item = &'a std::sync::Arc<TopicEntry>>,

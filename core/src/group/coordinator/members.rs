@@ -26,7 +26,7 @@ pub(super) struct Memberships {
     rules: Rules,
 }
 
-/// The partitions of one topic that a member may read in an epoch.
+/// The partitions of one topic that a member may read while its member epoch is `member_epoch`.
 pub(super) struct Assignment {
     pub(super) member_epoch: u64,
     pub(super) partitions: Vec<u32>,
@@ -122,8 +122,8 @@ impl Memberships {
     }
 
     /// Like [`Self::reads`], but more precise for a group whose members assign partitions
-    /// themselves. Once that group's assignment is stable, the result depends on whether the
-    /// assignment includes the topic.
+    /// themselves. If such a group is stable (not rebalancing), returns true only if a member is
+    /// assigned a partition of the topic.
     pub(super) fn is_assigned_topic(&self, group: &GroupId, topic: TopicId) -> bool {
         match self.rebalances.get(group) {
             Some(rebalance) => rebalance.may_read(topic),
@@ -215,8 +215,8 @@ impl Memberships {
     }
 
     /// Checks that an offset commit is allowed, and returns the epoch to store with the offset.
-    /// This is the group's epoch if the commit comes from a member whose partitions the coordinator
-    /// assigns. Otherwise it is 0.
+    /// That is the group's epoch if a member commits and the coordinator assigns the group's
+    /// partitions. Otherwise it is 0.
     pub(super) fn check_commit(
         &mut self,
         now: Mono,
@@ -248,9 +248,8 @@ impl Memberships {
             return Ok(membership.map_or(0, |membership| membership.epoch));
         }
 
-        // Only offset commits from Kafka clients have an annotation, which is extra data that is
-        // stored with the offset. The annotation therefore identifies a Kafka client. When a commit
-        // is rejected, Kafka clients get more specific errors than `Fenced`.
+        // Only Kafka clients send an annotation (extra data to store with the offset), so it
+        // identifies them. If a commit is rejected, they get more specific errors than `Fenced`.
         let is_kafka = commit.annotation.is_some();
         let unknown = if is_kafka {
             GroupError::UnknownMember
@@ -272,8 +271,8 @@ impl Memberships {
         }
 
         let Some(membership) = self.groups.get_mut(group) else {
-            // The group has no members. A commit with a member epoch comes from a former member
-            // whose membership has ended, so reject it. A commit without an epoch is allowed.
+            // The group has no members. A commit with a member epoch therefore comes from a former
+            // member, so reject it. A commit without an epoch is allowed.
             return match commit.member_epoch {
                 Some(_) => Err(unknown),
                 None => Ok(0),
@@ -403,8 +402,8 @@ impl Memberships {
     }
 
     /// Returns the state of a Kafka group whose members assign partitions themselves. Fails with
-    /// [`GroupError::Polls`] if the member `id` instead belongs to a group whose partitions the
-    /// coordinator assigns.
+    /// [`GroupError::Polls`] if the coordinator assigns this group's partitions and `id` is one of
+    /// its members.
     fn rebalance_of(
         &mut self,
         group: &GroupId,
@@ -492,9 +491,9 @@ fn take_change(group: &GroupId, membership: &mut Membership) -> Option<Record> {
     Some(records::of_group(group, stored))
 }
 
-/// Rebuilds the Kafka member id from the two fields in which an offset commit carries it:
-/// `consumer`, the member's name, and `instance`, an optional suffix that distinguishes the
-/// processes of a static member. This is the inverse of [`split`].
+/// Rebuilds a Kafka member id from two fields of an offset commit. `consumer` is the member's name.
+/// `instance` is an optional suffix that distinguishes the processes of a static member. This is
+/// the inverse of [`split`].
 fn kafka_member_id(commit: &CommitOffset) -> Option<ConsumerId> {
     let name = commit.consumer.as_ref()?;
     match &commit.instance {

@@ -76,8 +76,9 @@ impl Membership {
         Some(self.subscriber(id.as_str())?.1.subscription.clone())
     }
 
-    /// Handles a heartbeat. The member is removed if it would make the group's state too large for
-    /// one log record, or if another process has taken over its membership in a topic.
+    /// Handles a heartbeat. Removes the member if another process has taken over its membership in
+    /// a topic. Also removes the member if keeping it would make the group's state too large for
+    /// one log record.
     pub(in crate::group) fn heartbeat(
         &mut self,
         now: Mono,
@@ -221,8 +222,9 @@ impl Membership {
                 continue;
             }
             has_new_topic |= member.is_none();
-            // If the member no longer subscribes to this topic, `owned` is `None`. The join then
-            // only renews the session, and neither assigns nor releases partitions.
+            // If the member no longer subscribes to this topic, `count` is `None`, and so is
+            // `Held::owned`. The join below then only renews the session, and neither assigns nor
+            // releases partitions.
             let held = member.map(|_| Held {
                 member_epoch: subscriber.epoch,
                 owned: count.map(|_| holds),

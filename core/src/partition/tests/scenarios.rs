@@ -414,8 +414,8 @@ fn records_below_the_own_high_watermark_are_never_truncated() {
     assert_eq!(world.log(2), [(0, 1)]);
 }
 
-/// Returns a world in which broker 2 received two records and then deleted them, following its
-/// leader.
+/// Returns a world in which broker 2 received two records, and then deleted them because its leader
+/// reported a new log start.
 fn trimmed() -> World {
     let mut world = settled();
     world.publish(1, records(2, "a"), Acks::All);

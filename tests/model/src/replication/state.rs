@@ -10,7 +10,8 @@ pub type Record = (u8, u8);
 /// A set of replicas, one bit each.
 pub type Set = u8;
 
-/// The partition's entry in the image, and which process of each broker is registered.
+/// The partition's entry in the image. It also records, for each broker, which of the broker's
+/// processes is registered with the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub leader: Option<u8>,

@@ -5,7 +5,8 @@ use crate::cluster::topic::Stored;
 use crate::history::{History, Outcome, Place, Publish, Read};
 use std::collections::BTreeMap;
 
-/// One partition's final log and its history.
+/// One partition's log at the end of the test, and the operations that the test recorded for that
+/// partition.
 struct Partition<'a> {
     place: &'a Place,
     deletions: &'a Deletions<'a>,

@@ -55,8 +55,9 @@ fn two_in_sync(world: &mut World) -> Flow<Cast> {
     Ok(cast)
 }
 
-/// Starts all brokers except the former controller, which is one of the partition's two ISR
-/// members. Checks that the partition stays without a leader while the former controller is down.
+/// Starts all brokers except the former controller. The partition's ISR has two members, and the
+/// former controller is one of them. Checks that the partition gets no leader while that member is
+/// down.
 fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     world.start(cast.leader);
     world.start(cast.follower);
@@ -79,9 +80,9 @@ pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// After all brokers crash, a partition stays without a leader until an absent ISR member returns.
-/// That member has lost its volume. The partition must become available when an administrator
-/// forces an election, or when the member returns with an empty volume.
+/// After all brokers crash, a partition has no leader, because it waits for an ISR member that is
+/// still down. That member has lost its volume. The partition must become available when an
+/// administrator forces an election, or when the member returns with an empty volume.
 pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     kill_all(world);

@@ -1,5 +1,6 @@
-//! Scenarios with idle partitions. They use so many partitions that a leader's periodic keep-alive
-//! requests to its followers cannot cover every partition in time.
+//! Scenarios with idle partitions. Each of a leader's periodic keep-alive requests to a follower
+//! names only one partition. The scenarios use so many partitions that these requests cannot cover
+//! them all in time.
 
 use super::replication::cast;
 use crate::sim::world::{Flow, Happening, World};
@@ -43,8 +44,8 @@ pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
         },
     )?;
 
-    // Wait before healing the network. The old leader's last replication responses must become so
-    // old that they cannot be used to add it to the ISR again.
+    // Wait before healing the network, so that the old leader's last replication responses become
+    // too old to justify adding it to an ISR again.
     world.run_for(3_000)?;
     world.network.heal();
     within(world, 4_000, "it rejoins every ISR", |world| {

@@ -34,8 +34,8 @@ pub(super) enum Purpose {
         /// and epoch.
         decoder: Option<Decoder<ProducerEpoch>>,
     },
-    /// A request that asks the transaction coordinator to verify a write of transaction `index`.
-    /// The write is sent after the verification succeeds.
+    /// A request for the transaction coordinator to verify that the transaction `index` may perform
+    /// `write`. The write is sent after the verification succeeds.
     Verified {
         life: u64,
         step: u64,

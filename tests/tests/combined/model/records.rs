@@ -68,8 +68,8 @@ impl Run {
         Ok(())
     }
 
-    /// Reads the newly visible records of a partition, starting at the position `from`. Stores
-    /// their append times in the model.
+    /// Reads the newly visible records of a partition, and stores their append times in the model.
+    /// `from` is the partition and the start offset.
     pub(super) async fn read_first_time(&mut self, topic: usize, from: Position) -> Result<()> {
         let found = self
             .read_http(
@@ -135,7 +135,7 @@ impl Run {
     }
 
     /// Adds a record to the model. `found` is the record as the broker returned it, and provides
-    /// the position and the append time.
+    /// the partition, the offset and the append time.
     pub(super) fn append(
         &mut self,
         topic: usize,
@@ -196,9 +196,8 @@ impl Run {
     ) -> Result<()> {
         let record = self.sample(sample).over(Protocol::Http);
         let partition = self.topics[topic].partition_for(&record, pick);
-        // Commit any open transaction first. Otherwise the delayed record would be stored after the
-        // transaction's first record. The test could then not read the delayed record to check that
-        // it was stored only once.
+        // Commit any open transaction first. Records after the start of an open transaction cannot
+        // be read, and the test must read the delayed record to check that it was stored only once.
         self.commit_if_open_in(topic, partition).await?;
         let name = &self.topics[topic].name;
         let operation =
@@ -273,8 +272,8 @@ impl Run {
             .await
     }
 
-    /// Reads a partition of the topic, and a partition of its dead-letter topic, from the positions
-    /// that `pick` selects.
+    /// Reads one partition of the topic and one of its dead-letter topic. `pick` selects the
+    /// partitions and the start offsets.
     pub(super) async fn read_some(
         &self,
         topic: usize,
@@ -307,7 +306,8 @@ impl Run {
         Ok(())
     }
 
-    /// Compares a partition with the model, from a position to its end.
+    /// Reads a partition from the offset `from` to its end, and compares the records with the
+    /// model.
     pub(super) async fn read(
         &self,
         topic: usize,
@@ -377,9 +377,8 @@ impl Run {
         Ok(offsets)
     }
 
-    /// Reads a partition over HTTP until offset `end` is reached. This may take several attempts,
-    /// because the read may be served by a follower, which learns that a record is committed
-    /// slightly later than the leader.
+    /// Reads a partition over HTTP up to offset `end`. This may take several attempts. A follower
+    /// may serve the read, and followers learn of a commit slightly later than the leader.
     pub(super) async fn read_http(
         &self,
         topic: usize,

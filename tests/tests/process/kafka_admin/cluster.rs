@@ -11,7 +11,8 @@ use serde_json::json;
 const SECURITY_DISABLED: i16 = 54;
 const BROKERS: i8 = 1;
 
-/// Returns the error code, the controller, and each broker's id and port and whether it is fenced.
+/// Returns the error code, the controller and the brokers. Each broker is a tuple of its id, its
+/// port and whether it is fenced.
 async fn describe(
     connection: &mut Connection,
     endpoint_type: i8,
