@@ -35,8 +35,8 @@ const SOON: Duration = Duration::from_millis(500);
 const SPREAD: Duration = Duration::from_secs(1);
 /// How long shutdown waits for reconciliation passes that are still running.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
-/// When the last observation of a topic on the brokers becomes stale, the topic's object is
-/// reconciled again after this short delay.
+/// The delay from when the operator's last observation of a topic becomes stale until the topic's
+/// object is reconciled again.
 const MOMENT: Duration = Duration::from_millis(50);
 /// The backoff after consecutive failures.
 const BACK_OFF: RetryPolicy = RetryPolicy {
@@ -81,7 +81,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Creates a loop with empty state.
+    /// Creates the reconcile loop, with no objects cached or queued.
     pub fn new(context: Arc<Context>, pulse: Arc<Pulse>) -> Self {
         Self {
             context,
@@ -224,10 +224,10 @@ impl Controller {
             && let Some(cached) = self.objects.get(&key)
             && cached.topic.metadata.uid == topic.metadata.uid
         {
-            // Cache the version of the object that this pass wrote. That version may include
-            // changes that another client made just before the write. If so, queue a new pass here.
-            // The watch will deliver the same version later, but it will be ignored because it is
-            // already cached.
+            // Cache the version of the object that this pass wrote. If another client changed the
+            // object just before the write, that version includes the change, and needs a new pass.
+            // Queue that pass here, because the watch event for an already cached version is
+            // ignored.
             if self.objects.put(topic, now) {
                 self.queue.ask(key.clone(), now);
             }

@@ -244,8 +244,8 @@ pub struct History {
     pub claims: BTreeSet<(u64, u32)>,
     /// The injected faults, in chronological order.
     pub faults: Vec<Fault>,
-    /// The total number of records read by the readers that repeatedly read all records. A record
-    /// counts each time that it is read.
+    /// The total number of records received by the readers that read all records repeatedly. A
+    /// record counts each time that it is read.
     pub read_again: u64,
     /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,
@@ -320,7 +320,7 @@ impl PartitionEnding {
 /// The final state of one topic.
 #[derive(Clone, Debug, Default)]
 pub struct TopicEnding {
-    /// The marker number in the topic's `owner` setting, if a [`Change::Mark`] stored one there.
+    /// The number that a [`Change::Mark`] stored in the topic's `owner` setting, if any.
     pub mark: Option<u64>,
     /// The brokers that hold a replica.
     pub replicas: BTreeSet<u32>,

@@ -37,8 +37,8 @@ impl Principal {
     }
 
     /// Returns the caller's identity in a form that can be stored, for example in a queue's
-    /// dead-letter settings. For an OIDC user, the result omits the user's OIDC groups that
-    /// currently give the user no rights.
+    /// dead-letter settings. For an OIDC user, the result keeps only the OIDC groups that currently
+    /// give the user rights.
     pub(crate) fn to_store(&self) -> Option<Identity> {
         let Self::Somebody {
             access,
@@ -216,8 +216,8 @@ impl Principal {
         if access.only_warns() { Ok(()) } else { outcome }
     }
 
-    /// Checks the topic permission that is needed to reset or delete a group's committed offsets in
-    /// that topic. The principal also needs `manage` for the group, which is not checked here.
+    /// Checks that the principal may reset or delete a group's committed offsets in `topic`. Only
+    /// the permission for the topic is checked. The principal also needs `manage` for the group.
     ///
     /// # Errors
     /// See [`Principal::may`].

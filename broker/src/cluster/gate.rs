@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The interval between checks for whether a pause has expired.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// A partition in one leader epoch.
+/// A partition and one of its leader epochs.
 pub(super) type Term = (TopicPartition, LeaderEpoch);
 
 /// The controller's request to pause partitions.
@@ -40,9 +40,9 @@ struct State {
 pub(crate) struct InFlight(Gate, TopicPartition);
 
 impl Gate {
-    /// Counts a publish as in flight and returns its guard. Returns `None` if the partition is
-    /// paused for a leadership handover in `leader_epoch` or a later epoch, or if all partitions
-    /// are paused.
+    /// Counts a publish as in flight and returns its guard. Returns `None` if all partitions are
+    /// paused. Also returns `None` if this partition has a pause for a leadership handover whose
+    /// epoch is `leader_epoch` or later.
     pub(crate) fn enter(
         &self,
         partition: TopicPartition,

@@ -37,7 +37,8 @@ pub(super) enum FrameError {
     Broken(#[from] std::io::Error),
 }
 
-/// A request, and the memory lease that it holds until its response is ready.
+/// A request, and the memory reserved for it. The memory stays reserved until the response is
+/// ready.
 pub(super) type Frame = (BytesMut, RequestLease);
 
 /// Reads the requests of one connection.
@@ -45,7 +46,7 @@ pub(super) struct Frames<R> {
     reader: R,
     memory: Memory,
     input: BytesMut,
-    /// The memory lease of the request that is being read.
+    /// The memory reserved for the request that is being read.
     lease: Option<RequestLease>,
     /// The deadline for receiving the rest of the request that is being read.
     deadline: Option<Instant>,
@@ -108,7 +109,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Ok(Some((&self.input[PREFIX_BYTES..]).get_i16()))
     }
 
-    /// Returns whether a partially read request already holds a memory lease.
+    /// Returns whether memory is already reserved for a partially read request.
     pub(super) fn holds_memory(&self) -> bool {
         self.lease.is_some()
     }
@@ -145,10 +146,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let frame = self.input.split_to(length);
         // Copy the remaining input, which would otherwise keep the request's allocation alive.
         self.input = BytesMut::from(&self.input[..]);
-        // Only a large request keeps its memory lease after it has been read. A small request
-        // releases the lease, because it may be a fetch that waits a long time for records. Memory
-        // use stays bounded, because each connection can have only a limited number of requests in
-        // flight.
+        // Only a large request keeps its memory reserved after it has been read. A small request
+        // releases the reservation, because it may be a fetch that waits a long time for records.
+        // Memory use stays bounded, because each connection can have only a limited number of
+        // requests in flight.
         Ok(Some((
             frame,
             self.lease

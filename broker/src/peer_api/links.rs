@@ -43,7 +43,7 @@ const IMAGE_WAIT: Duration = Duration::from_millis(150);
 /// working link is never silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// The shutdown state that links observe.
+/// The signals with which a broker's shutdown stops its incoming links.
 #[derive(Clone)]
 pub(crate) struct Ending {
     /// Once cancelled, no further appends are accepted.
@@ -125,8 +125,8 @@ impl Accepted {
             tokio::select! {
                 biased;
                 Some(done) = at_work.next(), if !at_work.is_empty() => {
-                    // Yield so that appends that were committed together get their responses in one
-                    // write.
+                    // Yield to the runtime first, so that the responses to appends that were
+                    // committed together go out in one socket write.
                     if !at_work.is_empty() {
                         tokio::task::yield_now().await;
                     }

@@ -229,7 +229,7 @@ impl Service {
         .await
     }
 
-    /// Serves an authorized purge of a partition that this broker leads.
+    /// Purges a partition that this broker leads. The caller has already authorized the request.
     pub(super) async fn purge_here(
         &self,
         partition: TopicPartition,
@@ -245,9 +245,9 @@ impl Service {
             acked_end,
             ..
         } = led.ok_or_else(|| no_leader(partition))?;
-        // The high watermark can be too low on a former leader, and on a leader that has only just
-        // taken over. So confirm that this broker is still the leader, and then wait until its high
-        // watermark covers all acknowledged records.
+        // The high watermark can be too low on a former leader, or on a leader that has just taken
+        // over. So confirm that this broker still leads. Then wait until its high watermark covers
+        // all acknowledged records.
         let timeout = deadline.saturating_duration_since(Instant::now());
         if !self
             .broker
@@ -307,9 +307,9 @@ impl Service {
         Some(found.ok()?.ok()?.clone()).filter(leads)
     }
 
-    /// Instructs the brokers that have no replica of the partition to drop the partition's records
-    /// from their caches. These brokers do not learn the new log start, and would otherwise deliver
-    /// deleted records as jobs.
+    /// Instructs the brokers without a replica of the partition to drop its records from their
+    /// caches. These brokers do not learn the new log start, and would otherwise deliver deleted
+    /// records as jobs.
     async fn drop_cached(&self, partition: TopicPartition) {
         let Some(image) = self.broker.image() else {
             return;

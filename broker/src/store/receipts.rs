@@ -17,9 +17,9 @@ use pubsub_core::ids::TopicPartition;
 use rusqlite::{Connection, params};
 use std::collections::BTreeMap;
 
-/// Encrypting a batch uses the batch's record count as part of the associated data (the data that
-/// is authenticated but not encrypted). Receipts use this value in place of the count. No batch is
-/// empty, so encrypted receipts cannot be mistaken for a batch.
+/// The record count to use when encrypting receipts. Encryption authenticates a batch's record
+/// count as associated data. No batch is empty, so a count of 0 ensures that encrypted receipts
+/// cannot be mistaken for a batch.
 const NO_BATCH: u32 = 0;
 
 /// A row of the table `receipt`.

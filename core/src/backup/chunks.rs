@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 /// The maximum size of a chunk, in bytes. A chunk may be larger if it consists of a single record
 /// batch or a single line of text.
 pub const CHUNK_BYTES: usize = 8 << 20;
-/// This many consecutive small chunks are merged into one. Otherwise every backup would add an
-/// object per partition forever.
+/// The minimum number of consecutive small chunks that are merged into one. Without merging, every
+/// backup would add an object per partition forever.
 pub const MERGE_CHUNKS: usize = 16;
 
 /// One stored object of a backup. It contains either whole record batches or whole lines of text.
@@ -39,7 +39,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Describes an object.
+    /// Creates the description of a chunk that is stored under the name `object`.
     pub fn new(object: String, bytes: u64, sha256: String, extent: Extent) -> Self {
         Self {
             object,
@@ -104,15 +104,15 @@ pub struct Uploaded {
     pub start: Offset,
     /// The chunks, in offset order.
     pub chunks: Vec<Chunk>,
-    /// The number of leading chunks that are contiguous, with no record missing. The remaining
-    /// chunks can be reused only after a checksum comparison.
+    /// The number of chunks at the start of `chunks` that are contiguous, with no record missing.
+    /// The remaining chunks can be reused only after a checksum comparison.
     pub complete: usize,
 }
 
 impl Uploaded {
-    /// Creates the list of a partition's uploaded chunks. The list starts with `chunks`, which
-    /// contain all records from the offset `start` on. It continues with those chunks of `others`
-    /// that have later offsets.
+    /// Creates the list of a partition's uploaded chunks: first `chunks`, then the chunks in
+    /// `others` that have later offsets. `chunks` must contain all records from the offset `start`
+    /// on.
     ///
     /// Normally `chunks` count as complete, which means that they can be reused without a checksum
     /// comparison. If the topic is `compacted`, no chunk counts as complete. A chunk might contain
@@ -140,9 +140,9 @@ impl Uploaded {
         let live = &self.chunks[expired..];
         let merged = to_merge(live);
         let stays = |index: usize| exists(&live[index]) && !merged.contains(&index);
-        // If the log now starts earlier than at the last backup, the chunks lack its first records,
-        // so no chunk counts as complete. The log start can move back when an unclean election
-        // restores records that retention had deleted.
+        // If the log now starts earlier than at the last backup, the chunks lack its first records.
+        // Every chunk then needs a checksum comparison before reuse. The log start can move back
+        // when an unclean election restores records that retention had deleted.
         let covered = if log_start < self.start {
             0
         } else {
@@ -176,8 +176,8 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
             end += 1;
             bytes += next.bytes;
         }
-        // Include a chunk in the merge only if the merged chunk is at least twice as large. This
-        // rule limits how many times the same record is uploaded.
+        // Leave a leading chunk out of the merge if it would be more than half of the merged chunk.
+        // This limits how many times the same record is uploaded.
         while first < end && chunks[first].bytes * 2 > bytes {
             (first, bytes) = (first + 1, bytes - chunks[first].bytes);
         }
@@ -213,7 +213,8 @@ impl Cutter {
         }
     }
 
-    /// Adds the next batch. Returns the finished chunk if one ends before this batch.
+    /// Adds the next batch, which contains `records` records. If the batch starts a new chunk,
+    /// returns the previous chunk.
     pub fn push(&mut self, batch: &Batch, records: u64) -> Option<(Vec<u8>, Extent)> {
         let boundary = self.boundaries.range(self.extent.start + 1..).next();
         let crosses = boundary.is_some_and(|offset| *offset <= batch.base_offset());

@@ -17,9 +17,9 @@ pub(super) fn settled(
         .or(before.map(|before| before.replication_factor))
         .unwrap_or(default_replication_factor);
 
-    // If the topic's `min_isr` is the default for its replication factor, recompute the default for
-    // the new factor. Otherwise a topic that is reduced from three replicas to two would keep a
-    // `min_isr` of 2, and would reject writes whenever one of its brokers restarts.
+    // If the topic's `min_isr` is the default for its old replication factor, use the default for
+    // the new factor. Otherwise a topic reduced from three replicas to two would keep a `min_isr`
+    // of 2. It would then reject writes whenever one of its brokers restarts.
     let customized =
         before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
     let min_isr = settings

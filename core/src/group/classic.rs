@@ -40,14 +40,15 @@ pub struct Subscribed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// Whether the member id was generated for this join, which means that the client process is
-    /// new. Only a new process of a static member may replace another process that has the same
-    /// instance id.
+    /// new. A static member's process may replace another process with the same instance id only if
+    /// it is new.
     pub is_new: bool,
     /// How long the member may take to rejoin after a rebalance is signalled, in milliseconds.
     pub rebalance_ms: Option<u64>,
     /// Subscribed topics that do not exist.
     pub missing: Vec<TopicName>,
-    /// The client details to pass to the coordinator. `None` if the coordinator cannot store them.
+    /// The details of the member's client, to pass to the coordinator. `None` until the cluster has
+    /// enabled `Feature::KafkaGroups`, because older coordinators cannot store them.
     pub profile: Option<Profile>,
 }
 
@@ -66,8 +67,8 @@ pub enum Request {
         session_ms: u64,
         options: Options,
     },
-    /// Renews the member's sessions, and fails with [`MemberError::Rejoin`] if its partitions are
-    /// to change.
+    /// Renews the member's session in each of its topics. Fails with [`MemberError::Rejoin`] if the
+    /// member's assignment must change.
     Heartbeat {
         member: MemberId,
         /// The generation of the member's last join.
@@ -85,8 +86,9 @@ pub enum Request {
         generation: i32,
         /// The next offset to read in each partition.
         offsets: Vec<(TopicPartition, i64)>,
-        /// For each offset, the metadata and leader epoch that the client stores with it. Empty if
-        /// the coordinator cannot store these annotations.
+        /// For each offset, the metadata and leader epoch that the client stores with it. Empty
+        /// until the cluster has enabled `Feature::KafkaGroups`, because older coordinators cannot
+        /// store these annotations.
         annotations: Vec<Annotation>,
         /// The transaction that the offsets belong to, if any. The offsets stay pending until the
         /// transaction's marker commits or aborts them.
@@ -178,7 +180,8 @@ struct Member {
     /// The ticket of the member's latest join request. It is used to recognize heartbeats that
     /// began before that join, whose results are stale.
     joined_by: Ticket,
-    /// The highest epoch that the latest join returned for any topic.
+    /// The highest member epoch that the coordinator returned for any topic in the member's latest
+    /// join.
     epoch: u64,
     protocol: String,
     shares: Vec<Share>,
@@ -400,10 +403,9 @@ impl Members {
     ) -> Option<Action> {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
-        // If the coordinator rejects a join because the member's session has expired, retry the
-        // join as a new membership under the same name. Do not retry if the member still claims
-        // partitions, because other members may have read further in those partitions in the
-        // meantime.
+        // If the coordinator rejects a join because the member's session has expired, retry it as a
+        // new membership under the same name. Do not retry if the member reports that it still owns
+        // partitions. Other members may have read further in those partitions in the meantime.
         if let (
             Request::Join { .. },
             GroupRequest::Join(JoinTopic {
@@ -492,7 +494,7 @@ impl Members {
                 self.remember(now, member, known);
                 Ok(Reply::Joined(generation))
             }
-            // The member missed its rebalance timeout and has been removed.
+            // The member did not rejoin within its rebalance timeout, and has been removed.
             Request::Heartbeat { .. } if pending.joined_by.is_none() => Err(MemberError::Unknown),
             Request::Heartbeat { member, .. } => {
                 if self.members.get(&member).map(|known| known.joined_by) != pending.joined_by {
@@ -571,8 +573,8 @@ impl Member {
 }
 
 impl Share {
-    /// Returns the partitions that the member still reads but must release. The member remains
-    /// their owner until it rejoins without listing them as owned (G1).
+    /// Returns the partitions that the member still reads but must release. The member owns them
+    /// until it sends a join that no longer lists them (G1).
     fn revoked(&self) -> impl Iterator<Item = u32> {
         self.subscribed
             .owned
@@ -593,9 +595,9 @@ fn join(
 ) -> GroupRequest {
     let (consumer, instance) = split(id);
     let (session_ms, options) = joining.unzip();
-    // A static member that rejoins with an existing member id must not replace a newer process that
-    // has the same instance id. The coordinator rejects such a takeover only if `held` is set, so
-    // always set it for such a member.
+    // A static member that rejoins with an existing member id must not replace a newer process with
+    // the same instance id. The coordinator rejects such a takeover only if the request's `held`
+    // field (the member's current epoch and partitions) is set. So always set it for such a member.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join(JoinTopic {
         reader: Reader::Group(group.clone()),

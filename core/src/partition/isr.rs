@@ -46,9 +46,9 @@ impl Replicas {
         }
         self.tail_bytes = other_tails_bytes + leading.tail.bytes();
 
-        // Check whether any follower lacks records that are now synced on the leader. A batch that
-        // is no longer in memory must be read from disk, which is possible only after it is synced.
-        // Such a follower may therefore have been waiting for this sync.
+        // A batch that is no longer in memory must be read from disk, which is possible only after
+        // it is synced. A follower may therefore have been waiting for a sync. Check whether any
+        // follower lacks records that are now synced.
         let has_records_to_send = leading
             .followers
             .values()
@@ -63,18 +63,17 @@ impl Replicas {
 
         self.respond_to_confirmed(partition);
 
-        // This must run after the high watermark has been advanced above, because a follower may
-        // join the ISR once it has reached the high watermark. With an outdated value, a follower
-        // that is still behind could join, and would delay records that could have been committed
-        // without it.
+        // A follower may join the ISR once it has reached the high watermark, so this must run
+        // after the high watermark has advanced. With an outdated value, a follower that is still
+        // behind could join and needlessly delay commits.
         self.request_isr_change(partition, false);
         self.wake_awaited(partition);
         acknowledged
     }
 
     /// Schedules a replication request to each follower from which the leader needs a response.
-    /// Must run after `request_isr_change`, because a follower that is being added to the ISR must
-    /// also respond before leadership counts as confirmed.
+    /// Must run after `request_isr_change`, which may start adding a follower to the ISR. That
+    /// follower must also respond before the leader can confirm its leadership.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
@@ -116,9 +115,9 @@ impl Replicas {
         self.health = health;
     }
 
-    /// Requests an ISR change from the controller if the rules call for one. If a request is
-    /// already pending, it is replaced only when it is due to be resent, or when the controller
-    /// would reject it.
+    /// Requests an ISR change from the controller if a follower must join or leave the ISR. A
+    /// pending request is replaced only if it is due to be resent, or if the controller would
+    /// reject it.
     fn request_isr_change(&mut self, partition: TopicPartition, is_resend_due: bool) {
         let Some(own_epoch) = self.registered else {
             return;
@@ -156,9 +155,8 @@ impl Replicas {
         let isr = match (wanted, pending) {
             (Some(isr), _) => isr,
             // The ISR no longer needs to change, but the controller may already have received the
-            // pending request. Keep sending a request until its outcome is known. If the controller
-            // would now reject the pending request, withdraw it by requesting the current ISR
-            // instead.
+            // pending request. Resend that request until its outcome is known. If the controller
+            // would now reject it, withdraw it by requesting the current ISR instead.
             (None, Some(pending)) if shrinks_early || !adding.is_empty() => {
                 let committed = registered_isr(leading, me, own_epoch, &leading.isr);
                 let withdrawal = committed.filter(|_| pending.is_unusable);
@@ -219,8 +217,8 @@ impl Replicas {
         }
     }
 
-    /// Starts the lag timer of ISR members that are not known to have caught up, and stops it for
-    /// all other followers.
+    /// Starts the lag timer of each ISR member that is not known to have caught up. Stops the lag
+    /// timers of all other followers.
     pub(super) fn watch_members(&mut self, partition: TopicPartition) {
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return;
@@ -313,8 +311,8 @@ impl Replicas {
     }
 }
 
-/// Returns the desired ISR members with their broker epochs, or `None` if any of them is not
-/// registered.
+/// Returns the desired ISR members, each with its broker epoch, which identifies the broker's
+/// current registration with the controller. Returns `None` if any member is not registered.
 fn registered_isr(
     leading: &Leading,
     me: BrokerId,

@@ -39,11 +39,11 @@ pub(super) struct Link {
     /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
     /// leader epoch in which the read was requested.
     pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// The partitions that are waiting to start a disk read (a slot in `loads`) and have priority,
-    /// because publishes cannot be acknowledged until this follower catches up.
+    /// The partitions that wait for a free entry in `loads` to start an urgent disk read. A read is
+    /// urgent if publishes cannot be acknowledged until this follower catches up.
     pub(super) wait_urgent: Turns,
-    /// The partitions that are waiting to start a disk read (a slot in `loads`) and have no
-    /// priority. They must also wait while the catch-up throttle is paused.
+    /// The partitions that wait for a free entry in `loads` to start a disk read that is not
+    /// urgent. They also wait while the catch-up throttle has paused reads.
     pub(super) wait_throttled: Turns,
     pub(super) throttle: Throttle,
 }
@@ -56,8 +56,8 @@ struct Outstanding {
     items: Vec<Sent>,
     /// The partitions that have batches in this request.
     carried: BTreeSet<TopicPartition>,
-    /// The bytes of this request that count against the catch-up throttle, which limits how fast a
-    /// lagging follower receives batches that are read from disk.
+    /// The bytes of this request that count against the catch-up throttle. The throttle limits how
+    /// fast a lagging follower receives batches from the leader's disk.
     catch_up_bytes: usize,
 }
 
@@ -68,15 +68,15 @@ struct Sent {
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
     from: Offset,
-    /// The highest offset that the follower's response to this item can acknowledge.
+    /// The highest offset that the follower's response can acknowledge in this partition.
     end: Offset,
-    /// The leader's log end when the item was sent. A follower that acknowledges this offset was
+    /// The leader's log end when the request was sent. A follower that acknowledges this offset was
     /// not lagging at that time.
     log_end: Offset,
     bounds: Bounds,
 }
 
-/// The partition that a link serves next.
+/// The next partition whose data is added to a link's replication request.
 struct Turn {
     partition: TopicPartition,
     /// Whether the partition may start a disk read now.
@@ -108,12 +108,12 @@ impl Link {
     }
 
     /// Records that `bytes` were published to a partition in which this follower's catch-up is
-    /// throttled. The throttle credits the follower with that many bytes, which it may receive
-    /// without a pause. Only the backlog is therefore throttled, not new records.
+    /// throttled. The follower may then receive that many extra bytes without a pause. The throttle
+    /// therefore slows down only the backlog, not new records.
     pub(super) fn note_published(&mut self, bytes: usize) {
-        // Do not credit the bytes to the throttle while the follower is not responding. Records
-        // that are published during that time are part of the follower's backlog, and are throttled
-        // like the rest of the backlog.
+        // Newly published bytes are normally exempt from the catch-up throttle, but not while the
+        // follower is unresponsive. Records published during that time join the follower's backlog,
+        // and are throttled with it.
         if self.backoff_ms == 0 {
             self.throttle.earn(bytes);
         }
@@ -242,7 +242,8 @@ impl Replicas {
         }
     }
 
-    /// Sends pending items to a broker, unless a request to it is already in flight.
+    /// Sends a replication request with the pending data to a broker, unless a request to that
+    /// broker is already in flight.
     pub(super) fn send_pending(&mut self, id: BrokerId) {
         let Some(from_epoch) = self.registered else {
             return;
@@ -294,8 +295,8 @@ impl Replicas {
         self.out.pushes.push(Action::Push { to: id, request });
     }
 
-    /// Returns how many bytes of a request count against the catch-up throttle. These are the
-    /// batches that were read from disk for partitions in which the follower is throttled.
+    /// Returns how many bytes of a request count against the limit on a follower's catch-up rate. A
+    /// batch counts if it was read from disk and the follower is throttled in its partition.
     fn catch_up_bytes(&self, id: BrokerId, link: &Link, items: &[ReplicateItem]) -> usize {
         let is_throttled = |item: &&ReplicateItem| {
             let replica = self.replicas.get(&item.partition);
@@ -354,8 +355,8 @@ impl Replicas {
                 Next::Item(item) => {
                     space = space.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
                     items.push(item);
-                    // A request will now be sent anyway, so add the high watermark updates that
-                    // were postponed to avoid a separate request.
+                    // A request will now be sent anyway, so add the postponed high watermark
+                    // updates to it.
                     link.queue_deferred();
                 }
                 Next::Load(from) => self.load(partition, id, link, from, may_load),
@@ -426,9 +427,9 @@ impl Replicas {
             Load::No | Load::Reading(_) if progress.next >= log.end => Vec::new(),
             Load::No | Load::Reading(_) => match leading.tail.from(progress.next) {
                 Some(in_memory) => take_batches(in_memory.map(attach), limit),
-                // The leader does not know yet up to which offset the follower's log matches its
-                // own. Until it does, send an item without batches, because a disk read could start
-                // at the wrong offset.
+                // The leader does not know yet how far the follower's log matches its own, so a
+                // disk read could start at the wrong offset. Until it knows, send no batches for
+                // this partition.
                 None if progress.matched.is_none() => Vec::new(),
                 None if progress.next < log.synced_end => return Next::Load(progress.next),
                 // The batch is neither in memory nor synced yet. The leader causes this delay, so
@@ -523,11 +524,10 @@ impl Replicas {
             };
             progress.bounds = None;
 
-            // Before it responds to some queries, the leader confirms that it still leads by
-            // getting a response from every ISR member. If such a confirmation is waiting for this
-            // unresponsive follower, start the follower's lag timer even if it has all records. The
-            // follower is then eventually removed from the ISR, and no longer blocks the
-            // confirmation.
+            // The leader confirms its leadership before some queries, which needs a response from
+            // every ISR member. If a confirmation is waiting for this unresponsive follower, start
+            // the follower's lag timer even if it has all records. The follower then eventually
+            // leaves the ISR, and stops blocking the confirmation.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
@@ -578,10 +578,10 @@ impl Replicas {
                 let match_end = match_end.min(verified_end);
 
                 progress.matched = progress.matched.max(Some(match_end));
-                // Update the leader's view of the follower's log start. The follower adopts the log
-                // start from the request, but not beyond `match_end`. Its records after `match_end`
-                // have not been compared with the leader's, and it deletes only records that it
-                // knows to be committed.
+                // Record the follower's new log start. The follower adopts the log start from the
+                // request, but not beyond `match_end`. It deletes only records that it knows to be
+                // committed, and its records after `match_end` have not been compared with the
+                // leader's.
                 progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
                 progress.matched_at = Some(self.now);
@@ -628,9 +628,10 @@ impl Replicas {
                 self.start_over(partition, id, next, hold_until);
             }
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // The follower knows a newer leader epoch, so step down. Do not adopt that epoch
-                // yet, because the next image may name this broker as its leader. A replica can
-                // start leading only in an epoch that is higher than any it has adopted.
+                // The follower knows a newer leader epoch, so step down, but do not adopt that
+                // epoch yet. The next image may name this broker as the leader in that epoch. A
+                // replica can start leading only in an epoch that is higher than any it has
+                // adopted.
                 self.set_duty(partition, Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
@@ -681,9 +682,8 @@ impl Replicas {
     }
 }
 
-/// Returns the leading batches whose total size is at most `limit` bytes. If `limit` is `None`,
-/// returns as many batches as fit in a replication request, and includes the first batch even if it
-/// is too large.
+/// Returns the first batches, up to a total of `limit` bytes. If `limit` is `None`, returns as many
+/// batches as fit in a replication request, and includes the first batch even if it is too large.
 fn take_batches(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> Vec<Batch> {
     let bytes_max = limit.unwrap_or(REPLICATE_BYTES_MAX - REPLICATE_ITEM_BYTES);
 

@@ -1,11 +1,12 @@
-//! A model of the election and the metadata register in `core/src/control`.
+//! A model of the controller election and of the replicated cluster metadata in `core/src/control`.
 //!
 //! Messages are kept forever and may be delivered at any time, any number of times. That covers
 //! loss, delay, duplication and reordering.
 //!
-//! In the model, a candidate may claim an epoch at any moment. Mechanisms that only postpone a
-//! claim are therefore omitted: the ELECTION message, leases, and the order of broker ids. An image
-//! is modeled as the chain of changes that produced it. Sources: Viewstamped Replication, CASPaxos.
+//! In the model, a candidate may request votes for an epoch at any moment. Mechanisms that only
+//! postpone that request are therefore omitted: the ELECTION message, leases, and the order of
+//! broker ids. An image is modeled as the chain of changes that produced it. Sources: Viewstamped
+//! Replication, CASPaxos.
 
 pub use self::state::*;
 use stateright::{Model, Property};
@@ -28,17 +29,19 @@ pub enum Rule {
     AmnesiacVoter,
     VoterReplacedInOneStep,
     CandidateSurvivesAccept,
-    /// Disables the rule that a voter stops being a candidate in an epoch when it accepts another
-    /// broker's image (F1). The voter's vote still goes to the broker that proposed the image (F2).
+    /// Disables rule F1: a voter that accepts another broker's image stops being a candidate in
+    /// that epoch. Rule F2 still applies, so the voter's vote goes to the broker that proposed the
+    /// image.
     WithoutF1,
-    /// Disables the rule that a voter that accepts another broker's image gives its vote to that
-    /// broker (F2). The voter still stops being a candidate in that epoch (F1).
+    /// Disables rule F2: a voter that accepts another broker's image gives its vote to that broker.
+    /// Rule F1 still applies, so the voter stops being a candidate in that epoch.
     WithoutF2,
-    /// A promise is made to a broker id instead of a volume.
+    /// A voter records its vote for a broker id instead of for a specific volume.
     PromiseNamesBroker,
-    /// A rolled-back volume makes no promises, but accepts images.
+    /// A broker whose volume was rolled back does not vote, but accepts images.
     RolledBackAccepts,
-    /// A rolled-back volume makes no promises and accepts no images, but can be a candidate.
+    /// A broker whose volume was rolled back neither votes nor accepts images, but can be a
+    /// candidate.
     RolledBackStands,
     /// A volume is rolled back to a copy that was taken while the current broker process was
     /// running. The copy has the same `boot` counter (the number of process starts) as the broker's
@@ -54,8 +57,8 @@ pub struct Election {
     pub ids: Vec<u8>,
     /// The initial voters.
     pub voters: Volumes,
-    /// Whether the model starts as a new cluster without an image. A candidate then needs a promise
-    /// from every broker id, not just from a majority.
+    /// Whether the model starts as a new cluster without an image. A candidate then needs the vote
+    /// of every broker id, not just a majority.
     pub founding: bool,
     pub epochs: u8,
     pub versions: usize,
@@ -64,7 +67,7 @@ pub struct Election {
     pub rollbacks: u8,
     /// Voter sets that a controller may propose.
     pub changes: Vec<Volumes>,
-    /// Whether every candidate claims an epoch that no candidate has claimed before. This
+    /// Whether every candidate must use an epoch that no candidate has used before. This
     /// restriction allows deeper searches at the same cost.
     pub fresh_epochs: bool,
 }
@@ -142,9 +145,9 @@ impl Election {
         has(self.voters_of(&voter.accepted), volume) && (self.may_promise(voter) || old)
     }
 
-    /// Returns the initial voters of a new cluster. Returns `None` unless every broker id has
-    /// promised its vote to the candidate `me`, because creating a cluster needs all initial voters
-    /// rather than a majority.
+    /// Returns the initial voters of a new cluster. Creating a cluster needs the votes of all
+    /// initial voters, not just a majority. So this returns `None` unless every broker id has voted
+    /// for the candidate `me`.
     fn founders(&self, me: Volume, grants: Volumes) -> Option<Volumes> {
         let mut chosen = BTreeMap::from([(self.ids[usize::from(me)], me)]);
         for volume in (0..)
@@ -160,8 +163,8 @@ impl Election {
             .then(|| chosen.values().fold(0, |set, volume| set | 1 << volume))
     }
 
-    /// Makes the candidate the winner if it has enough promises. The winner then proposes the
-    /// barrier, which is the first image of its epoch.
+    /// Makes the candidate the winner if enough voters have promised it their vote. The winner then
+    /// proposes the first image of its epoch, which is called the barrier.
     fn try_win(&self, state: &mut State, me: Volume) {
         let voter = &state.voters[usize::from(me)];
         let Role::Claiming { grants, best } = &voter.role else {
@@ -251,10 +254,10 @@ impl Election {
         Some(())
     }
 
-    /// Returns whether a candidate's CLAIM message can reach volume `to`. The message names the
-    /// volume that it is meant for (`expect_storage`), so it reaches only the volumes in `voters`.
-    /// A candidate that is still claiming also resends the message to the voters listed in its
-    /// accepted image.
+    /// Returns whether a candidate's CLAIM message (vote request) can reach the volume `to`. Each
+    /// message names its target volume (`expect_storage`), and the first targets are the volumes in
+    /// `voters`. While the candidate waits for votes, it also resends the message to the voters of
+    /// its accepted image.
     fn is_asked(&self, state: &State, from: Volume, voters: Volumes, to: Volume) -> bool {
         let claimant = &state.voters[usize::from(from)];
         let again = matches!(claimant.role, Role::Claiming { .. });

@@ -40,7 +40,7 @@ pub struct Fetched {
     pub record: Record,
 }
 
-/// The identity of an idempotent producer's batch.
+/// The producer id, epoch and first sequence number of an idempotent producer's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// The producer id.

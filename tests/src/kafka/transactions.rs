@@ -16,7 +16,8 @@ pub enum Version {
     /// The producer explicitly adds partitions and groups to a transaction, and keeps its epoch
     /// from one transaction to the next.
     One,
-    /// Writes add their partitions and groups implicitly, and each transaction has its own epoch.
+    /// A write implicitly adds its partition or group to the transaction. Each transaction has its
+    /// own producer epoch.
     Two,
 }
 
@@ -51,7 +52,7 @@ pub struct Transactor {
 }
 
 impl Transactor {
-    /// Returns a producer that has not started.
+    /// Returns a producer that has not sent InitProducerId yet.
     pub fn new(client: Client, id: &str, version: Version) -> Self {
         Self {
             client,

@@ -268,9 +268,9 @@ struct World {
     /// A topic with two partitions and a replication factor of two. Each partition has three
     /// records.
     topic: Topic,
-    /// A topic with one partition and two replicas, both of which must store each record.
-    /// `follower` is the broker with the non-leading replica, and `stranger` is the broker without
-    /// a replica.
+    /// A topic with one partition and two replicas. Both replicas must store each record.
+    /// `follower` is the broker with the follower replica, and `stranger` is the broker without a
+    /// replica.
     pair: Topic,
     follower: u32,
     stranger: u32,

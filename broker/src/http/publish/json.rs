@@ -23,7 +23,8 @@ pub(crate) struct NewRecord<'a> {
     /// How the value is interpreted.
     pub(crate) kind: ValueKind,
     pub(crate) value: Cow<'a, [u8]>,
-    /// Set if the record is a copy of a Kafka record.
+    /// Set if the record is a copy of a Kafka record. Holds the properties that only Kafka clients
+    /// see, such as the producer's timestamp.
     pub(crate) kafka: Option<Box<KafkaForm>>,
 }
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// The retry delay for a client that finds no free slot, in milliseconds.
 const COME_BACK_MS: u64 = 5_000;
 /// How long a client may stop reading its stream before the stream's slot can be given to another
-/// client. A stream that is being read never reaches this limit, because the broker sends
-/// keep-alives on it at a much shorter interval.
+/// client. A client that keeps reading never reaches this limit, even without records, because the
+/// broker sends keep-alives much more often.
 const STALLED: Duration = Duration::from_millis(STALLED_MS_MAX as u64);
 
 /// The slots for one kind of stream. Clones share them.
@@ -29,7 +29,8 @@ struct Open {
     next: u64,
 }
 
-/// A stream's slot. It is released when dropped, or reassigned if the stream is not being read.
+/// One open stream's share of the limit on open streams. The slot is released when dropped, and can
+/// be reassigned if the client stops reading the stream.
 pub(crate) struct Slot {
     slots: Slots,
     number: u64,

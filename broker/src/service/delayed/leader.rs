@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The timeout for sending a request to the task that schedules a partition's delayed records. The
-/// wait for the task's response has a second timeout of the same length.
+/// same timeout then applies separately to the wait for the response.
 pub(super) const TASK_WAIT: Duration = Duration::from_secs(7);
 
 impl Service {

@@ -136,12 +136,12 @@ impl KeyIndex {
             part: mark.part,
             progress,
         };
-        // The entries may be saved in several transactions. All transactions except the last store
-        // the old progress, so that after a crash these records are indexed again.
+        // The entries may be saved in several transactions. All but the last transaction store the
+        // old progress, so that the records are indexed again after a crash.
         //
-        // Only the field `last`, which identifies the newest indexed record, gets its new value
-        // immediately. A restart uses that field to check that the log still contains the records
-        // of the entries saved so far.
+        // Only `last`, which identifies the newest indexed record, gets its new value immediately.
+        // After a restart, `last` is used to check that the log still contains the records whose
+        // entries were saved.
         let partial = Progress {
             last: mark.progress.last,
             ..saved
@@ -161,8 +161,9 @@ impl KeyIndex {
         if log.mark.progress == mark.progress {
             log.unsaved.clear();
         } else {
-            // Remove the entries that were saved and have not changed since. One pass suffices,
-            // because both collections are sorted and `unsaved` still has every key in `entries`.
+            // Remove the entries that were saved and have not changed since. A single pass over
+            // both collections is enough: both are sorted, and every key of `entries` is still in
+            // `unsaved`.
             let mut written = entries.iter().peekable();
             log.unsaved.retain(|hash, entry| {
                 written

@@ -24,7 +24,8 @@ pub struct Balancing {
 }
 
 impl Balancing {
-    /// Returns whether the cluster was created to balance itself, or has ever started a rebalance.
+    /// Returns whether the cluster was created with automatic balancing, or has ever started a
+    /// rebalance.
     pub fn is_used(&self) -> bool {
         self.automatic || !self.members.is_empty()
     }
@@ -70,9 +71,8 @@ impl Image {
     }
 
     /// Returns whether the cluster's feature level can be raised to `Feature::Rebalancing`
-    /// immediately. All brokers must be alive and support that level. In addition, no broker may
-    /// ever have been upgraded, because raising the level would make it impossible to roll that
-    /// upgrade back.
+    /// immediately. All brokers must be alive and support that level. No broker may ever have been
+    /// upgraded, because raising the level would prevent a rollback of that upgrade.
     pub fn can_reach_balance_level(&self) -> bool {
         self.brokers.iter().all(|(id, entry)| {
             self.is_alive(*id) && entry.was_never_upgraded() && entry.supports(Feature::Rebalancing)

@@ -19,8 +19,8 @@ async fn numbers(cluster: &Cluster, count: u32) -> String {
     topic
 }
 
-/// Returns the numbers that remain to be read from a topic of numbers, after the committed offset
-/// of the group with the same name.
+/// Reads a topic of numbers for the group of the same name. Returns the numbers after the group's
+/// committed offset.
 async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
     let printed = succeed(
         cluster,

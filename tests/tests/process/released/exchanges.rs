@@ -45,9 +45,9 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock back to a recorded
-/// time. `start` is the fixture's entry for one start of the released broker, and contains that
-/// time.
+/// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock back to
+/// `start["clock_ms"]`. That is the time that the fixture recorded for one start of the released
+/// broker.
 pub(super) fn clock_offset_ms(start: &Value) -> String {
     let now_ms = i64::try_from(
         SystemTime::now()

@@ -11,9 +11,9 @@ use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The longest time for which a take request waits for an unfinished scan, in milliseconds from the
-/// start of the request. While the coordinator is still scanning a partition for jobs, a request
-/// with a shorter timeout is extended up to this limit.
+/// While the coordinator is still scanning a partition for jobs, a take request may wait longer
+/// than its own timeout. This is the limit for that wait, in milliseconds from the start of the
+/// request.
 const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
@@ -24,12 +24,12 @@ pub(super) struct Topic {
     pub(super) configured: bool,
     pub(super) queues: BTreeMap<u32, Queue>,
     pub(super) takers: VecDeque<Taker>,
-    /// A counter that selects the partition from which jobs are taken first. It advances each time,
-    /// so that all partitions are served.
+    /// A counter that selects the partition from which jobs are taken first. It advances with every
+    /// take, so that all partitions are served.
     turn: u32,
     order: KeyOrder,
-    /// The sequence number of the current scan, in which the coordinator reads the topic's
-    /// partitions to find jobs. 0 means that a new scan must start.
+    /// The number of the current scan. In a scan, the coordinator reads the topic's partitions to
+    /// find jobs. 0 means that a new scan must start.
     pub(super) scan: u64,
 }
 
@@ -45,14 +45,15 @@ pub(super) struct Taker {
     pub(super) refused: Vec<Receipt>,
 }
 
-/// The conditions that determine whether jobs with keys are held back in all partitions when the
-/// coordinator's scan for jobs stalls in one partition. If the topic has gained partitions, the
-/// stalled partition may still hold an older record with the same key. See [`Queue::horizon_ms`].
+/// Determines what happens when the coordinator's scan for jobs stalls in one partition. If the
+/// topic has gained partitions, a key may have moved, and the stalled partition may hold an older
+/// record with that key. All partitions must then hold back newer jobs with keys. See
+/// [`Queue::horizon_ms`].
 #[derive(Clone, Copy)]
 pub(super) struct ScanConditions {
     /// Whether partitions were ever added to the topic.
     pub(super) has_grown: bool,
-    /// Whether the coordinator holds too many records in memory.
+    /// Whether the coordinator's work queues have exceeded their memory limit.
     pub(super) is_memory_full: bool,
 }
 
@@ -123,9 +124,9 @@ impl Topic {
                 let taken = self.take_in_turn(now, jobs_max.min(capacity), conditions, deliveries);
 
                 // All partitions share the limit on jobs in flight, so they must be served equally
-                // often. Start the next take after the partition that was just served. If the
-                // starting point only advanced by one, a partition that follows several empty
-                // partitions would be served more often than the rest.
+                // often. Start the next take after the partition that was just served. Advancing
+                // the start by only one would favor a partition that follows several empty
+                // partitions.
                 if let Some((receipt, _)) = taken.last() {
                     self.turn = receipt.partition;
                 }
@@ -168,8 +169,8 @@ impl Topic {
                 (receipt, job.attempt)
             };
 
-            // A job that may crash its worker is delivered on its own, so that it cannot use up the
-            // attempts of other jobs.
+            // A job that timed out may have crashed its worker. Deliver such a job on its own, so
+            // that another crash cannot use up the attempts of other jobs.
             if taken.is_empty()
                 && let Some(job) = queue.take_alone(&mut terms)
             {
@@ -185,9 +186,9 @@ impl Topic {
         taken
     }
 
-    /// Returns the record timestamp up to which all partitions have been scanned, so that the keys
-    /// of all older records are known. A topic with one partition has no such limit, because no
-    /// other partition can hold an older record with the same key.
+    /// Returns the record timestamp up to which all partitions have been scanned for jobs. The keys
+    /// of all older records are therefore known. Returns `u64::MAX` for a topic with one partition,
+    /// because no other partition can hold an older record with the same key.
     fn horizon_ms(&self, conditions: ScanConditions) -> Option<u64> {
         if self.queues.len() <= 1 {
             return Some(u64::MAX);
@@ -285,8 +286,9 @@ impl Topic {
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
-                // Only a scan request (a peek) that is in flight detects new records. Without such
-                // a request, the queue can no longer assume that it has seen the end of the log.
+                // No new scan request (peek) is sent. Unless one is still in flight, new records
+                // would go unnoticed, so the queue can no longer assume that it has seen the end of
+                // the log.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };
@@ -309,9 +311,9 @@ impl Topic {
         peeks
     }
 
-    /// Returns read requests (probes) that check whether compaction has removed the record of a
-    /// failed job. A failed job blocks later jobs with the same key, but stops doing so once its
-    /// record is found to be removed. Probes run only while workers are waiting.
+    /// Returns read requests (probes) that check whether compaction has removed a failed job's
+    /// record. A failed job blocks later jobs with the same key. It stops doing so if a probe finds
+    /// that its record is gone. Probes run only while workers are waiting.
     pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
