@@ -62,9 +62,9 @@ pub(crate) struct Args {
 
 /// How long a load runs on a new topic before it is measured.
 const PRIMING: Duration = Duration::from_millis(500);
-/// Kafka is warmed up with runs of length `WARM_UP_RUN`. The warm-up is complete when the best
-/// speed of the last `STABLE_RUNS` runs is at most `STABLE_FACTOR` times the best speed of all
-/// earlier runs.
+/// Kafka is warmed up with runs of length `WARM_UP_RUN`, until its speed stops rising. The warm-up
+/// ends when none of the last `STABLE_RUNS` runs beats the best earlier run by more than
+/// `STABLE_FACTOR`.
 const STABLE_RUNS: usize = 4;
 const WARM_UP_RUN: Duration = Duration::from_secs(2);
 /// The length of one Kafka warm-up run for transaction workloads. Transactions run at a low rate,

@@ -251,9 +251,9 @@ impl Load {
             // A NATS stream has no partitions, and NATS clients neither batch nor compress.
             (Kind::Nats { .. }, Work::Publish(Shape::Incompressible(_)) | Work::CatchUp(_)) => None,
             (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),
-            // Skip two cases for Kafka. One record per request is not measured, because Kafka's
-            // producer always batches. Reads are measured only without syncing, because syncing
-            // does not affect them.
+            // Skip two cases for Kafka. Kafka's producer always batches, so one record per request
+            // cannot be measured. Syncing does not affect reads, so they are measured only with
+            // syncing off.
             (Kind::Kafka { .. }, Work::Publish(Shape::Streams)) => None,
             (Kind::Kafka { sync }, Work::CatchUp(_)) => {
                 (in_kafka && !sync).then_some(Protocol::Kafka)

@@ -13,8 +13,9 @@ use reqwest::Method;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The timeout of one request attempt. It is longer than the time for which a broker waits for a
-/// partition to get a leader, so that the client does not give up before the broker responds.
+/// The timeout of one request attempt. A broker may delay its response while it waits for a
+/// partition to get a leader. This timeout is longer than that delay, so that the client does not
+/// give up first.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Committed batches of a partition, as they are stored.

@@ -1,17 +1,19 @@
-//! Delayed records: the state machine for one partition of the internal topic that stores them.
+//! Delayed records: the state machine for one partition of `__later`, the internal topic that
+//! stores them.
 //!
 //! The partition's log is the only durable state. A new leader replays the log, and then applies
 //! each record as it is committed. Records for one destination partition are delivered in order of
-//! their due time, one group at a time. A delivery has three steps:
+//! their due time. Each *delivery* publishes a set of due records, and only one delivery per
+//! destination runs at a time. A delivery has three steps:
 //!
 //! 1. The leader commits an *intent*, which lists the records and determines the batches that they
 //!    form.
 //! 2. The leader publishes those batches.
 //! 3. The leader logs the records as done.
 //!
-//! A new leader that finds an unfinished intent publishes the same batches as the same idempotent
-//! producer, so each record is stored once. A cancellation logs records as done, unless an intent
-//! already lists them.
+//! If a new leader finds an unfinished intent, it publishes the same batches as the same idempotent
+//! producer. Each record is therefore stored only once. A cancellation logs records as done, unless
+//! an intent already lists them.
 //!
 //! The log is trimmed up to the first pending record. If that record prevents much of the log from
 //! being trimmed, the record is moved to the end of the log.
@@ -43,9 +45,9 @@ use uuid::Uuid;
 const PAUSE_MS: u64 = 100;
 /// The maximum backoff between delivery attempts, in milliseconds.
 const PAUSE_MS_MAX: u64 = 30_000;
-/// The maximum measurement error, in milliseconds, of the offset between the wall clock and the
-/// monotonic clock. If the measured offset changes by no more than this, the change is ignored.
-/// Applying such small changes would reorder records that are due at the same time.
+/// The maximum measurement error of the difference between the wall clock and the monotonic clock,
+/// in milliseconds. Changes up to this size are ignored, because they would reorder records that
+/// are due at the same time.
 const CLOCK_NOISE_MS: u64 = 250;
 
 /// Returns the partition of the internal topic that stores the delayed records for the destination
@@ -70,7 +72,7 @@ pub enum Outcome {
     Fenced,
 }
 
-/// An action that the shell must perform for the state machine of delayed records.
+/// An action that the shell (the broker task that runs this state machine) must perform.
 ///
 /// The shell must follow three rules, which also apply to [`Delays::cancel`]:
 ///
@@ -81,11 +83,11 @@ pub enum Outcome {
 ///   replays the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Publish the batches that [`delivery::batches`] builds from the claim's delayed records. Then
-    /// log those records as done, and call [`Delays::finish`].
+    /// Publish the delayed records that the `Claim` lists, in the batches that
+    /// [`delivery::batches`] builds. Then log those records as done, and call [`Delays::finish`].
     Deliver(Claim),
-    /// Append [`records::intents`] for these claims to the log. Each intent record announces which
-    /// delayed records are about to be delivered.
+    /// Append [`records::intents`] to the log, with one `intent` record for each `Claim`. An
+    /// `intent` record lists the delayed records that are about to be delivered.
     Claim(Vec<Claim>),
     /// Append [`records::moved`] for these moves to the log. This copies pending records to the end
     /// of the log, so that its start can be trimmed.
@@ -203,10 +205,10 @@ impl Delays {
         }
     }
 
-    /// Returns the wall-clock time in milliseconds, computed as the monotonic time `now` plus a
-    /// stored offset. The two clocks are not read at the same instant, so their measured difference
-    /// jitters. The stored offset is therefore updated only if the difference changes by more than
-    /// `CLOCK_NOISE_MS`.
+    /// Returns the wall-clock time in milliseconds, without jitter. It is the monotonic time `now`
+    /// plus the stored difference between the two clocks. The measured difference jitters, because
+    /// the clocks are not read at the same instant. The stored difference is therefore updated only
+    /// if it is off by more than `CLOCK_NOISE_MS`.
     fn steady_wall(&mut self, now: Mono, wall_ms: i64) -> i64 {
         let measured = wall_ms.saturating_sub_unsigned(now);
         let known = self
@@ -234,8 +236,8 @@ impl Delays {
         self.coming.remove(&held.place());
         let lane = self.lane(held.to, 0);
         if lane.intent.replace(intent) != Some(intent) {
-            // A new intent replaces the previous intent for this destination, and lists all records
-            // that it covers. Mark the records of the previous intent as unclaimed again.
+            // A new intent replaces the destination's previous intent, and lists all of its records
+            // again. Move the previous intent's records back to `ready`.
             lane.ready.extend(std::mem::take(&mut lane.claimed));
         }
         lane.ready.remove(&held.place());
@@ -253,8 +255,8 @@ impl Delays {
         Some(held)
     }
 
-    /// If the publish `held` is part of a logged delivery (an intent), returns the delivery state
-    /// of its destination partition.
+    /// Returns the delivery state of the destination partition of `held`, if an `intent` record
+    /// lists `held` for delivery.
     fn claimed_in(&self, held: &Held) -> Option<&Lane> {
         self.lanes
             .get(&held.to)
@@ -425,10 +427,9 @@ impl Delays {
         }
     }
 
-    /// Returns the oldest pending records, which should be moved to the end of the log so that its
-    /// start can be trimmed. Returns no records unless the log is much larger than the pending
-    /// data. The list stops before the first record whose offset is referenced by a delivery in
-    /// flight or by one of `claims`.
+    /// Returns the oldest pending records, to be moved to the end of the log so that its start can
+    /// be trimmed. Returns none unless the log is much larger than the pending data. The list stops
+    /// before the first record that is being delivered or is listed in `claims`.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
         let mut moves = Vec::new();
         let mut bytes = 0;
@@ -439,10 +440,10 @@ impl Delays {
         for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
-            // A record is claimed if an intent lists it for delivery, and a claimed record must not
-            // be cancelled. Do not move such a record while its delivery is in flight. Also do not
-            // move it while its destination has no intent, which happens after the producer was
-            // fenced. The moved copy would then count as unclaimed, and could be cancelled.
+            // A record is *claimed* if an intent lists it, and a claimed record must not be
+            // cancelled. Do not move a claimed record while its delivery is in flight. Also do not
+            // move it after its producer was fenced, until a new intent exists. A copy without an
+            // intent would count as unclaimed, and could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
             if is_busy
                 || named.contains(&offset)
@@ -474,9 +475,9 @@ impl Due {
 /// according to the wall clock. `inherited` is true if the record was written before this state
 /// machine was created.
 ///
-/// A new record with a relative delay waits for its full delay. Any other record waits for
-/// `left_ms`, which is capped to limit the effect of a wrong wall clock. One millisecond is added,
-/// because the clocks truncate fractions of a millisecond.
+/// A record that has a relative delay and is not inherited waits for its full delay. Any other
+/// record waits for `left_ms`, capped to limit the effect of a wrong wall clock. One millisecond is
+/// added, because the clocks round down.
 fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let left_ms = match (

@@ -21,8 +21,8 @@ pub enum Weakening {
     /// Images are compared by version alone, ignoring their epochs
     /// (`compare_version_without_epoch`).
     CompareVersionOnly,
-    /// Voters accept a proposed image (an ACCEPT message) from a controller whose epoch is older
-    /// than the epoch that they have promised (`zombie_proposal_unfenced`).
+    /// A voter accepts a proposed image (an ACCEPT message) although it has already promised a
+    /// newer epoch than the proposer's (`zombie_proposal_unfenced`).
     NoEpochFence,
     /// A new controller takes over the previous controller's image, and commits it under the
     /// image's old epoch and version. The correct behavior is to commit it under the new
@@ -50,15 +50,14 @@ pub enum Weakening {
     /// Founding voters with empty volumes create a new cluster without first checking with the
     /// other known brokers (`sole_founder_loses_its_volume`).
     OnlyFoundersAsked,
-    /// A candidate for controller keeps campaigning although another broker has already won the
-    /// same epoch and has sent it an ACCEPT message, which proposes an image
-    /// (`candidate_survives_same_epoch_accept`).
+    /// A candidate for controller keeps campaigning after it has received an ACCEPT message (an
+    /// image proposal) from the winner of the same epoch (`candidate_survives_same_epoch_accept`).
     CandidateSurvivesAccept,
     /// The leader drops members from its ISR before the change is committed
     /// (`isr_shrunk_before_commit`).
     ShrinkBeforeCommit,
-    /// A leader requests that a replica be added to the ISR, but keeps committing records without
-    /// that replica's acks until the ISR change is confirmed (`isr_expansion_not_counted`).
+    /// While its request to add a replica to the ISR is pending, a leader commits records without
+    /// that replica's acks (`isr_expansion_not_counted`).
     PendingNotCounted,
     /// A follower joins the ISR as soon as it reaches the high watermark, even if it has not
     /// reached the start of the leader's epoch (`join_against_hw_only`).
@@ -68,16 +67,16 @@ pub enum Weakening {
     /// To decide whether its log matches the leader's, a follower compares only the end offsets,
     /// and ignores the leader epochs of the records (`fast_leader_change_divergence`).
     NoEpochSearch,
-    /// Followers acknowledge their own log end, instead of the offset up to which their log is
-    /// proven to match the leader's (`ack_counts_unverified_suffix`).
+    /// A follower acknowledges its own log end, although only part of its log is proven to match
+    /// the leader's (`ack_counts_unverified_suffix`).
     AckOwnLogEnd,
     /// Followers accept replicated records from a leader whose leader epoch is outdated
     /// (`follower_ignores_leader_epoch`).
     IgnoreLeaderEpoch,
     /// A replica whose volume was wiped stays in the ISR (`wiped_replica_still_in_isr`).
     WipedStaysInIsr,
-    /// Acks and ISR change requests remain valid after their broker has restarted and registered
-    /// again (`join_request_outlives_restart`).
+    /// A broker's acks and ISR change requests remain valid after the broker has restarted and
+    /// registered again (`join_request_outlives_restart`).
     NoBrokerEpoch,
     /// The ISR may shrink below `min_isr` (`last_replica_standing`).
     NoIsrFloor,
@@ -113,7 +112,7 @@ pub enum Weakening {
     TrimUncommitted,
     /// A group coordinator accepts offset commits from any sender (`zombie_consumer_commit`).
     FencedCommits,
-    /// A new group coordinator does not restart the members' sessions
+    /// A new group coordinator does not restart the members' session timeouts
     /// (`group_coordinator_failover_steals`).
     SessionsOfBefore,
     /// A group coordinator responds before the state in its response is committed.
@@ -145,8 +144,8 @@ pub enum Weakening {
     /// it has not compared its log with any other replica's log (`intact_replica_returns_late`).
     ComparisonTimesOut,
     /// When replicas compare their logs after a restart, they use only the leader epochs of the
-    /// records. They ignore which leader's log each replica was last known to match
-    /// (`damage_undoes_a_truncation`).
+    /// records. They ignore each replica's stored `verified` state, which records how far its log
+    /// is known to match a leader's log (`damage_undoes_a_truncation`).
     NoVerifiedEpoch,
     /// After a restart of all voters, the first majority elects a controller without waiting for
     /// the other voters (`voter_forgets_during_a_full_restart`).
@@ -179,8 +178,9 @@ pub enum Weakening {
     /// A broker that can reach the controller keeps serving its clients, even if it cannot reach
     /// the leaders of the partitions that the clients use (`broker_reaches_only_the_controller`).
     LinksIgnored,
-    /// A broker that has lost contact with the controller assumes, without evidence, that the other
-    /// brokers are serving clients without it (`controller_majority_is_lost`).
+    /// A broker that has lost contact with the controller assumes that the other brokers keep
+    /// serving without it. The correct rule requires evidence for that
+    /// (`controller_majority_is_lost`).
     ExcludedBySilence,
     /// A corrupt batch is replaced by any batch that has the same offsets, even if that batch is
     /// from a different leader epoch (`repair_meets_a_diverged_replica`).
@@ -212,7 +212,7 @@ impl Rules {
         }
     }
 
-    /// Returns whether a test has disabled the rule whose absence causes the bug `rule`.
+    /// Returns whether a test has enabled the deliberate bug `rule`.
     pub fn without(self, rule: Weakening) -> bool {
         cfg!(any(test, feature = "weakened")) && self.off & (1 << (rule as u64)) != 0
     }

@@ -1,5 +1,5 @@
-//! Export and import for backups. The broker to which the client is connected authorizes each
-//! request, and removes the entries that the client may not see from the response.
+//! Export and import for backups. The broker that receives the client's request authorizes it. That
+//! broker also removes from the response any entries that the client may not see.
 
 pub(crate) mod delayed;
 pub(crate) mod progress;
@@ -58,9 +58,8 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.user_topic(cx, name).await
 }
 
-/// Returns whether a topic's entries may be included in the caller's export. The method first
-/// checks whether the caller may see the topic at all, and only then checks the read permission.
-/// This avoids logging denials for topics that the caller cannot even see.
+/// Returns whether a topic's entries may be included in the caller's export. Visibility is checked
+/// before the read permission, so that no denial is logged for a topic that the caller cannot see.
 fn may_read(who: &Principal, topic: &str) -> bool {
     who.sees(topic) && who.may(Action::Read, What::Topic(topic)).is_ok()
 }

@@ -201,8 +201,8 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     }
 }
 
-/// Rejects a commit of an offset that does not exist yet. After such a commit, the group would skip
-/// the records that are later published up to that offset.
+/// Rejects a commit of an offset that does not exist yet. Otherwise the group would skip all future
+/// records up to that offset.
 async fn check_end(
     service: &Service,
     topic: &Topic,
@@ -339,9 +339,9 @@ pub(crate) async fn describe(
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
     let deletion = async {
         cx.may_manage_group(group.as_str())?;
-        // Deleting a group resets its offsets in every topic that it reads, so require the reset
-        // permission for each of those topics. If the group is reported as not found, send the
-        // deletion anyway, because the coordinator may hold state that a description does not show.
+        // Deleting a group resets its offsets, so require the reset permission on every topic that
+        // the group reads. If the group is not found, send the deletion anyway. The coordinator may
+        // hold state that a description does not show.
         match service.describe_group(group).await {
             Ok(description) => {
                 let image = service.image().await?;

@@ -91,8 +91,8 @@ impl Memory {
         RequestLease(permit.ok().map(|permit| (share, permit)))
     }
 
-    /// Grows the lease of a request to `length` without waiting, and returns whether there was
-    /// memory for it.
+    /// Tries to grow a request's memory reservation to `length` bytes, without waiting. Returns
+    /// whether enough memory was available.
     pub(crate) fn try_grow(&self, lease: &mut RequestLease, length: usize) -> bool {
         let acquire = |share, bytes| {
             Arc::clone(self.share(share))
@@ -162,8 +162,8 @@ impl Memory {
         Some((lease, bytes_max))
     }
 
-    /// Leases memory for a response that is already built. Returns `None` if the response must be
-    /// dropped.
+    /// Reserves memory for a response that is already built. Returns `None` if no memory is
+    /// available, in which case the response must be dropped.
     pub(crate) fn hold(&self, connection: Option<&Connection>, bytes: usize) -> Option<Lease> {
         let mut state = self.state();
         let id = state.responses.hold(priority(connection), bytes);
@@ -173,7 +173,7 @@ impl Memory {
         id.map(|id| self.lease(id, connection))
     }
 
-    /// Leases memory for a response that cannot be dropped, even if that exceeds the budget.
+    /// Reserves memory for a response that cannot be dropped, even if that exceeds the budget.
     pub(crate) fn charge(&self, connection: Option<&Connection>, bytes: usize) -> Lease {
         let id = self.state().responses.charge(bytes);
         self.lease(id, connection)
@@ -266,7 +266,7 @@ struct Held {
 }
 
 impl Lease {
-    /// Resizes the lease to the number of bytes actually read.
+    /// Resizes the memory reservation to the number of bytes actually read.
     pub(crate) fn resize(&self, bytes: usize) {
         if let Some(held) = &self.0 {
             held.memory
@@ -274,19 +274,18 @@ impl Lease {
         }
     }
 
-    /// Splits a response into pieces. The lease is held until the writer has written and dropped
-    /// the last piece.
+    /// Splits a response into pieces. The memory stays reserved until the writer has written and
+    /// dropped the last piece.
     pub(crate) fn send(mut self, mut response: Vec<u8>) -> Pieces {
         if self.0.is_none() {
             return response.into();
         }
-        // The buffer may have spare capacity, because it grew by doubling. Normally, do not shrink
-        // it. glibc reuses memory blocks only up to the largest size that has been freed so far. A
-        // shrunk buffer would be freed at a smaller size than the next response's buffer grows to,
-        // so glibc would have to map new pages for every response.
+        // The buffer grew by doubling, so it may have spare capacity. Shrink it only if the spare
+        // capacity is excessive, or if the capacity exceeds the memory reserved for a large record.
         //
-        // Shrink the buffer only if its spare capacity is excessive, or if its capacity exceeds the
-        // memory that is reserved for a large record.
+        // Shrinking is otherwise avoided, because glibc reuses memory only for blocks up to the
+        // largest size freed so far. If buffers were shrunk before being freed, the next response
+        // would outgrow that size, and glibc would map new pages every time.
         let spare = response.capacity() - response.len();
         if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();
@@ -357,7 +356,7 @@ impl Pieces {
 }
 
 impl From<Vec<u8>> for Pieces {
-    /// Wraps a response that is too small to need a lease.
+    /// Wraps a response that is too small to need a memory reservation.
     fn from(response: Vec<u8>) -> Self {
         Self {
             rest: response.into(),
@@ -384,8 +383,7 @@ impl Iterator for Pieces {
     }
 }
 
-/// Accounts for the memory of the responses that are waiting to be written on a link to another
-/// broker.
+/// Tracks the memory of responses that are queued on a link to another broker.
 pub(crate) struct Backlog {
     memory: Memory,
     connection: Connection,
@@ -403,8 +401,8 @@ impl Backlog {
         }
     }
 
-    /// Records how many bytes are still waiting to be written on the link. A link that makes any
-    /// progress is not considered stalled, however long its backlog lasts.
+    /// Records how many bytes are still waiting to be written on the link. As long as the link
+    /// makes any progress, it does not count as stalled.
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes <= PIECE_BYTES {

@@ -1,4 +1,4 @@
-//! Translating the producer, consumer and publish ids of a caller that belongs to a tenant; see
+//! Scopes a caller's producer ids, consumer ids and delayed publish ids to the caller's tenant. See
 //! [`pubsub_core::tenancy`].
 
 use crate::service::context::Context;
@@ -73,9 +73,8 @@ impl Context {
         };
         let mut joined = ask(requests::join(scoped)).await?;
 
-        // If offsets are missing under the tenant-scoped consumer id, fall back to the unscoped id.
-        // The consumer may have committed offsets before its principal became a member of the
-        // tenant.
+        // If the tenant-scoped consumer id lacks some offsets, fall back to the unscoped id. The
+        // consumer may have committed offsets before its principal joined the tenant.
         if joined.lacks_offsets() {
             let earlier = ask(requests::join(join)).await?;
             joined.inherit_offsets(&earlier);
@@ -116,17 +115,17 @@ impl Context {
             .map(|tenant| scoped_consumer(&tenant, consumer)))
     }
 
-    /// Returns whether the committed offsets in `progress` may be included in an export for the
-    /// caller. They may if they belong to no tenant, if they belong to the caller's tenant, or if
-    /// the caller may read or monitor all topics.
+    /// Returns whether the caller may export the committed offsets in `progress`. A tenant's
+    /// offsets are exported only to its members, and to callers that may read or monitor all
+    /// topics.
     pub(super) fn lists_progress(&self, progress: &Progress) -> bool {
         tenant_of_reader(&progress.reader())
             .is_none_or(|tenant| self.principal.is_member(tenant) || self.principal.monitors())
     }
 
-    /// Prepares committed offsets that the caller imports from a backup. A member of a tenant can
-    /// import offsets only for that tenant, so the id of a consumer without a group is scoped to
-    /// the caller's tenant. A caller that manages all topics imports offsets unchanged.
+    /// Prepares committed offsets that the caller imports from a backup. A caller that manages all
+    /// topics imports them unchanged. A tenant's member can import offsets only for that tenant, so
+    /// a consumer id is scoped to the tenant.
     ///
     /// # Errors
     /// 403 for the offsets of another tenant, unless the caller manages all topics.

@@ -78,9 +78,9 @@ fn open_locked(
         .map_err(|source| OpenError::sqlite(&paths.records, source))?;
     let shared = Arc::new(shared);
     let readers = Readers::open(Arc::clone(&shared))?;
-    // Choose the storage key (the key for encryption at rest) with which the key index hashes
-    // record keys. If only old storage keys are configured, use one of them. Existing records are
-    // still encrypted with the old key, so the index must not reveal their record keys.
+    // The key index hashes record keys with a storage key (the key for encryption at rest). If only
+    // old storage keys are configured, use one of them. Existing records are still encrypted, so
+    // the index must not reveal their keys.
     let index_key = config.key.as_ref().or(config.keys_old.first());
     let key_index = Arc::new(KeyIndex::open(&paths, hard.storage_id, index_key));
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The name prefix of a quarantine directory. A timestamp follows it.
 const PREFIX: &str = "corrupt-";
 /// The name of the quarantine directory while files are being moved into it. Once this directory
-/// exists, the quarantine is final: after a crash, the next startup finishes the move.
+/// exists, the move is always completed. After a crash, the next startup finishes it.
 const UNFINISHED: &str = "corrupt.partial";
 
 /// A volume whose records cannot be opened. It stays locked, so that no other process can use it.

@@ -10,8 +10,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use std::path::Path;
 
-/// The lowest offset that is too large to store. The limit comes from files migrated from releases
-/// without segments, whose row ids have only 40 bits for the offset.
+/// The exclusive upper limit of offsets. Files migrated from releases without segments impose it,
+/// because their row ids have only 40 bits for the offset.
 pub(crate) const OFFSET_END: u64 = 1 << 40;
 /// The number of the "migrated file". When a volume from a release without segments is upgraded,
 /// its old `pubsub.sqlite` becomes the segment with this number.
@@ -19,7 +19,7 @@ pub(super) const MIGRATED: i64 = 0;
 pub(super) const SEGMENT_PAGE_BYTES: u64 = 16 << 10;
 const SEGMENT_APPLICATION_ID: i64 = 0x5053_4253;
 const SEGMENT_VERSION: i64 = 1;
-/// The last version of `pubsub.sqlite` that held all records itself.
+/// The last schema version in which `pubsub.sqlite` held all records, without segments.
 const UNSEGMENTED: usize = 6;
 /// The minimum SQLite version. In earlier versions, a checkpoint with several open connections
 /// could lose committed pages of the WAL.
@@ -33,9 +33,9 @@ pub(crate) struct FileKind {
     application_id: i64,
     /// One migration for each schema version, starting from an empty file.
     migrations: &'static [&'static str],
-    /// The last schema version before a format change that cannot be applied in place. A file of
-    /// this version or older is upgraded in place only up to this version, and [`super::migrate`]
-    /// then converts it to the newer format.
+    /// The last schema version before a format change that cannot be applied in place. An older
+    /// file is upgraded in place only up to this version. [`super::migrate`] then converts it to
+    /// the new format.
     barrier: usize,
     /// Runs after the SQL of the last entry in `migrations`, in the same transaction, for upgrade
     /// steps that need Rust code.
@@ -169,16 +169,16 @@ CREATE TABLE accepted(one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT 
 CREATE TABLE event(id INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER NOT NULL, event TEXT NOT NULL);
 ";
 
-/// Adds the storage id (the identity of the volume) of the candidate that this broker voted for. A
-/// vote stored before this version has no storage id, but it still prevents this broker from voting
-/// for another broker in the same epoch.
+/// Adds the storage id (volume identity) of the candidate that this broker voted for. Votes stored
+/// by older versions have no storage id. Such a vote still prevents a vote for another broker in
+/// the same epoch.
 const META_2: &str = "
 ALTER TABLE volume ADD COLUMN voted_storage BLOB;
 ";
 
-/// Adds a table that stores the broker's boot count (the number of times it has started) as it was
-/// last written to `pubsub.sqlite`. At startup, the broker uses the value to check that
-/// `pubsub.sqlite` matches `meta.sqlite`.
+/// Adds a table for the boot count (the number of times the broker has started) that was last
+/// written to `pubsub.sqlite`. At startup, the broker uses it to check that `pubsub.sqlite` matches
+/// `meta.sqlite`.
 const META_3: &str = "
 CREATE TABLE records_file(one INTEGER PRIMARY KEY CHECK(one = 1), boot INTEGER);
 ";
@@ -269,8 +269,8 @@ pub(super) fn has_checksums(records: &Connection) -> rusqlite::Result<bool> {
 }
 
 /// Opens `pubsub.sqlite` for reading only, in order to inspect a data directory. Unlike
-/// [`open_reader`], this function does not assume that a broker in this process has already opened
-/// the file, so it checks the file's identity and schema version.
+/// [`open_reader`], it checks the file's identity and schema version, because no broker in this
+/// process has opened the file.
 ///
 /// # Errors
 /// Fails if the file is missing or unreadable, does not belong to Pubsub, is from a newer release,
@@ -424,9 +424,9 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
             "journal mode is {mode}, not wal"
         )));
     }
-    // A write-ahead log that stays allocated syncs faster. The size limit releases the space if a
-    // long read has made the log grow far beyond its usual size. The writer runs checkpoints itself
-    // (see `checkpoint`).
+    // The write-ahead log keeps its disk space, because an already allocated file syncs faster.
+    // `journal_size_limit` releases the space if a long read has made the log unusually large. The
+    // writer runs checkpoints itself (see `checkpoint`).
     connection.execute_batch(
         "PRAGMA synchronous=FULL; PRAGMA wal_autocheckpoint=0; PRAGMA journal_size_limit=33554432;
          PRAGMA cache_size=-20480; PRAGMA busy_timeout=5000;",

@@ -60,8 +60,8 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     Ok(())
 }
 
-/// Returns the lag of each group in each of its topics, limited to the `SHOWN_MAX` largest. A
-/// partition whose end offset is unknown adds nothing to the lag.
+/// Returns the lag of each group in each of its topics. Only the `SHOWN_MAX` largest lags are
+/// returned. A partition whose end offset is unknown adds nothing to the lag.
 fn lags(
     image: &Image,
     coordinated: &BTreeMap<u32, Places>,

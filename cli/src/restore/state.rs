@@ -231,9 +231,9 @@ pub(super) async fn create_grants(
 }
 
 /// Creates the missing tenants, and returns how many of the backup's tenants now exist in the
-/// cluster. `unfinished` lists the topics that could not be restored completely. A tenant that has
-/// such a topic is not created yet, because its quotas might reject the remaining records when the
-/// restore is run again.
+/// cluster. `unfinished` lists the topics that were not restored completely. Their tenants are not
+/// created yet, because a tenant's quotas might reject the remaining records when the restore is
+/// run again.
 pub(super) async fn create_tenants(
     admin: &Admin,
     origin: Origin<'_>,

@@ -43,10 +43,10 @@ pub(super) fn forget(
             "broker {broker} is still running, and would join again; stop it first"
         )));
     }
-    // Do not remove an initial voter whose volume was restored from an older copy. Such a volume no
-    // longer records how the broker voted, so the broker must not vote with it. Only the
-    // `rolled_back` flag in the broker's entry prevents that. Without the entry, the broker would
-    // become a voter again.
+    // Do not remove an initial voter whose volume was restored from an older copy. Such a volume
+    // has lost the broker's recent votes, so the broker must not vote with it. Only the
+    // `rolled_back` flag in the broker's entry prevents that, and removing the entry would make the
+    // broker a voter again.
     if entry.rolled_back && founders.contains(&broker) {
         return Err(conflict(format!(
             "broker {broker} is an initial voter whose volume was rolled back; start it once with an empty volume first"

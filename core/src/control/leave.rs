@@ -1,5 +1,4 @@
-//! Decides whether the cluster can safely continue without a broker that is about to be stopped,
-//! and which brokers are missing.
+//! Decides whether a broker can be stopped safely, and which other brokers it must wait for.
 //!
 //! Brokers that are about to be stopped announce that to each other. The result is only advice for
 //! the caller that stops the process, and does not change the image. A broker that is stopped
@@ -15,9 +14,9 @@ use crate::limits::GROUPS_TOPIC;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a broker delays its stop when the voters lack a majority even with this broker running,
-/// in milliseconds. Voters that are only restarting come back within this time. A voter that is
-/// down for longer may never come back, so the broker then stops anyway.
+/// How long a broker delays its stop, in milliseconds, if too few voters are up for a majority even
+/// with this broker. Restarting voters come back within this time. A voter that is down for longer
+/// may never come back, so the broker then stops anyway.
 const MAJORITY_WITHIN: Mono = 60_000;
 
 /// Whether a broker will keep running or is about to be stopped, as far as is known.
@@ -135,8 +134,8 @@ impl Leaving<'_> {
             .count()
     }
 
-    /// Returns a reason for this broker to delay its stop, if the remaining voters would not form a
-    /// majority and a missing voter could still come back.
+    /// Returns a reason to delay this broker's stop, if the remaining voters would not form a
+    /// majority. Returns `None` if no other voter is missing, because waiting would not help.
     fn majority_missing(&self, image: &Image) -> Option<String> {
         let staying = self.voters_staying(image);
         let voters = image.voters.len();
@@ -165,8 +164,8 @@ impl Leaving<'_> {
         })
     }
 
-    /// Returns a reason for this broker to delay its stop, if a partition would be left with too
-    /// few in-sync replicas and another replica could still catch up.
+    /// Returns a reason to delay this broker's stop, if the stop would leave a partition with too
+    /// few in-sync replicas. Ignores partitions in which no other replica could catch up.
     fn replicas_missing(&self, image: &Image) -> Option<String> {
         image.partitions().find_map(|(at, topic, entry)| {
             let away = self.replicas_away(image, topic, entry)?;

@@ -33,8 +33,8 @@ impl Log {
         self.end = at + 1;
     }
 
-    /// Stops tracking the pieces of the log that end at or before the offset `to`. Returns whether
-    /// enough unneeded bytes have accumulated that the log should be trimmed.
+    /// Stops tracking the log below the offset `to`, in whole pieces of about `PIECE_BYTES`.
+    /// Returns whether enough unneeded bytes have accumulated that the log should be trimmed.
     pub(super) fn cut(&mut self, to: Offset) -> bool {
         let ends =
             |pieces: &VecDeque<(Offset, u64)>, end| pieces.get(1).map_or(end, |(next, _)| *next);

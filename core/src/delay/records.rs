@@ -30,8 +30,8 @@ pub struct Wait {
     /// The destination partition.
     #[serde(flatten)]
     pub to: TopicPartition,
-    /// The position of a metadata image that contains the destination topic. If a later image lacks
-    /// the topic, the topic was deleted.
+    /// The epoch and version of a metadata image that contains the destination topic. If a later
+    /// image lacks the topic, the topic was deleted.
     pub known_at: At,
     /// The topic's partition count when the destination was chosen by record key. `None` if it was
     /// not chosen by key.
@@ -44,8 +44,8 @@ pub struct Wait {
     /// delay begins at the `wait` record's timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<i64>,
-    /// Set only if this `wait` record is a copy of an earlier one that was moved to the end of the
-    /// log. Holds the offset of the earlier record, which this record replaces.
+    /// If this `wait` record was moved to the end of the log, the offset of the previous copy,
+    /// which this record replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instead_of: Option<Offset>,
     /// The id of the publish request that stored the delayed records. If it is `None`,
@@ -79,8 +79,8 @@ pub enum Schedule {
 }
 
 impl Wait {
-    /// Creates the description of newly published delayed records. A due time beyond the maximum
-    /// delay is clamped to that delay.
+    /// Creates the `Wait` for newly published delayed records. A due time further away than the
+    /// maximum delay is clamped to that maximum.
     pub fn new(
         to: TopicPartition,
         known_at: At,
@@ -162,8 +162,8 @@ pub struct Claim {
     pub offsets: Vec<Offset>,
 }
 
-/// A pending `wait` record that must be copied to the end of the log, so that the log can be
-/// trimmed past the record's current offset.
+/// A pending `wait` record that must be copied to the end of the log. The log can then be trimmed
+/// past the record's old offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The current offset of the `wait` record.

@@ -1,4 +1,4 @@
-//! Disk reads for followers that need batches that the leader no longer has in memory. Only a few
+//! Reads batches from disk for a follower, if the leader no longer has them in memory. Only a few
 //! reads run at a time for each follower's broker.
 
 use super::leader::Load;
@@ -12,9 +12,9 @@ use crate::limits::LOAD_BYTES_MAX;
 use crate::record::Batch;
 
 impl Replicas {
-    /// Starts reading a partition's batches from disk for a follower, if `has_turn` is set.
-    /// Otherwise adds the partition to the link's queue of partitions that are waiting for a disk
-    /// read.
+    /// Starts reading a partition's batches from disk for the follower on broker `id`. Only a few
+    /// reads may run per link. If `has_turn` is false, the partition is queued on the link until
+    /// its turn comes.
     pub(super) fn load(
         &mut self,
         partition: TopicPartition,
@@ -63,9 +63,9 @@ impl Replicas {
         });
     }
 
-    /// Frees the link's read slot for a partition whose disk read has completed. A read that is
-    /// still in progress keeps its slot until it completes. Otherwise a second read of the
-    /// partition could start, and the two results could not be distinguished.
+    /// Frees the link's read slot for a partition, if its disk read has completed. A read in
+    /// progress keeps its slot. Otherwise a second read of the partition could start, and the two
+    /// results could be confused.
     pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
         if matches!(load, Load::Ready(_))
             && let Some(link) = self.links.get_mut(&id)

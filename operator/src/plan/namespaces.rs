@@ -48,9 +48,9 @@ pub(super) fn check(
         allowed(name, topic, claim)?;
     }
 
-    // Check the topic's dead-letter topic too, with two exceptions. No check is needed if the topic
-    // already belongs to this namespace. No check is needed either if the topic exists and its
-    // dead-letter topic has no owner, because both then belong to the same namespace.
+    // Also check the dead-letter topic, unless the topic already belongs to this namespace. The
+    // check is also skipped if the topic exists and its dead-letter topic has no owner. An unowned
+    // dead-letter topic belongs to the same namespace as its source topic.
     let is_in_namespace =
         assignment.is_some_and(|assignment| assignment.namespace == claim.me.namespace);
     let follows_source =
@@ -68,7 +68,8 @@ fn assignment(topic: &TopicDescription) -> Option<Assignment> {
 }
 
 /// Checks that the `Topic` object `claim.me` may take over the records of the topic `holder`.
-/// `holder` is either the topic `name` itself, or that topic's dead-letter topic or source topic.
+/// `holder` is the topic `name` itself, its dead-letter topic, or its source topic if `name` is a
+/// dead-letter topic.
 fn allowed(
     name: &str,
     holder: &TopicDescription,

@@ -47,8 +47,8 @@ fn a_map_or_list_that_is_null_has_its_defaults() {
 fn null_removes_user_ids_and_resources() {
     let null = ["--set-json", "podSecurity=null,broker.resources=null"];
     // Also simulate a later `helm upgrade --reuse-values`, by removing these keys from the
-    // defaults. Without a default to delete, Helm passes the null on to schema validation, which
-    // must accept it.
+    // defaults. Helm normally treats null as deleting a default. If there is no default, Helm
+    // passes the null to schema validation, which must accept it.
     let mut reused: Value = serde_yaml::from_str(&values()).unwrap();
     reused.as_object_mut().unwrap().remove("podSecurity");
     reused["broker"]

@@ -87,12 +87,12 @@ pub(super) struct Slot {
     /// Whether this partition's result is final, which means that waiting longer would not change
     /// `page` or `error`.
     is_final: bool,
-    /// The reader has no records to read below this offset, for example because compaction removed
-    /// them. It is 0 until a read returns no records or `skip_to_end` is called.
+    /// The reader has nothing to read between its start offset and this offset, for example because
+    /// compaction removed the records. It is 0 until a read returns no records or `skip_to_end` is
+    /// called.
     empty_below: Offset,
-    /// The sort key that determines this partition's position in the response. The partition that
-    /// received records most recently has the highest rank. The rank is 0 if nothing has been read
-    /// from this partition.
+    /// The sort key for this partition's position in the response. The partition that was read last
+    /// has the highest rank. The rank is 0 if nothing has been read from this partition.
     rank: usize,
 }
 
@@ -216,9 +216,7 @@ struct Share {
 }
 
 impl Reading<'_> {
-    /// Reads the partitions of `cursors` like [`Reading::each`], but returns an error if none of
-    /// them could be read. Partitions that cannot be read now do not fail the call as long as
-    /// another partition can be read.
+    /// Like [`Reading::each`], but fails if none of the partitions can be read.
     ///
     /// # Errors
     /// Fails if no partition could be read, or if no memory was available for the response.
@@ -307,7 +305,7 @@ impl Reading<'_> {
                 break;
             }
 
-            // Release the memory lease, so that a reader does not hold memory while it waits.
+            // Release the reserved memory, so that a reader does not hold memory while it waits.
             filled.lease = Lease::default();
             let Some(wait_end) = self.next_wait_end(&slots, until, retry_until) else {
                 break;
@@ -343,10 +341,9 @@ impl Reading<'_> {
         let may_retry = are_all_exhausted && now + RETRY_PAUSE < retry_until;
         let is_out_of_time = now >= until && !may_retry;
 
-        // A partition's result is final if waiting cannot change it. If `self.exact` is set, as for
-        // Kafka clients, the response has a separate result for each partition, so the read returns
-        // as soon as any result is final. Otherwise the read returns only when all results are
-        // final.
+        // A partition's result is final if waiting cannot change it. Kafka clients (`self.exact`)
+        // get a separate result for each partition, so their read returns as soon as any result is
+        // final. Other reads return only when all results are final.
         let finals = slots.iter().filter(|slot| slot.is_final).count();
         let is_decided = finals > 0 && (self.exact || finals == slots.len());
 
@@ -474,10 +471,9 @@ impl Reading<'_> {
 
             match result {
                 Ok(mut page) => {
-                    // Keep the reader's previous start offset. The watermark request may have
-                    // started at a later offset, to skip a range that has no records. That must not
-                    // move the reader: only a request that reads records may advance the reader
-                    // past the range.
+                    // The watermark request may have started at a later offset, to skip a range
+                    // without records. Restore the reader's previous start offset, because only a
+                    // request that reads records may advance the reader.
                     if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
                         page.from = before.from;
                     }
@@ -530,8 +526,8 @@ impl Reading<'_> {
             .collect();
 
         // Start with a different partition on each call, so that a busy partition cannot starve the
-        // other partitions. If `self.exact` is set, the partitions must keep their order, so the
-        // order of the brokers is rotated below instead.
+        // others. For Kafka clients (`self.exact`), the partitions must keep their order, so the
+        // brokers are rotated below instead.
         if !self.exact {
             self.rotate(&mut unread);
         }
@@ -564,8 +560,8 @@ impl Reading<'_> {
         let fetch = Fetch {
             records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
             bytes_max: space.bytes,
-            // If the watermarks were fetched earlier, that request already got the latest high
-            // watermark from the leader, so there is no need to ask again.
+            // Do not ask the leader for its latest high watermark again if an earlier watermark
+            // request already did.
             newest: self.newest && probed_replica.is_none(),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
@@ -580,9 +576,9 @@ impl Reading<'_> {
             let slot = &mut slots[slot_index];
             match result {
                 Ok(more) => {
-                    // Cache the last batch if only part of it may fit into the response. The size
-                    // is compared with half of the remaining space, because records are larger when
-                    // encoded as JSON than in a batch.
+                    // Cache the last batch, because part of it may not fit into the response.
+                    // Compare with half of the remaining bytes, because records grow when they are
+                    // encoded as JSON.
                     let (records, bytes) = more.size();
                     let may_not_fit = records > space.records || bytes > space.bytes / 2;
                     if !self.whole_batches && may_not_fit {
@@ -601,9 +597,9 @@ impl Reading<'_> {
         failed
     }
 
-    /// Groups the selected partitions by the broker to read them from. For each partition, that is
-    /// the most preferred replica that has not failed yet. The groups are returned in the order in
-    /// which their first partition appears in `order`.
+    /// Groups the selected partitions by the broker to read from, which is each partition's most
+    /// preferred replica that has not failed yet. The groups follow the order of their first
+    /// partitions in `order`.
     fn shares(
         &self,
         slots: &mut [Slot],
@@ -650,9 +646,9 @@ impl Reading<'_> {
 
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
-            // For a Kafka client (`self.exact`), stop retrying in two cases: the client may read
-            // only from this broker, or the error is not transient. A Kafka client looks up the
-            // leader and retries by itself.
+            // Every replica has failed. For a Kafka client (`self.exact`), stop retrying if the
+            // client may read only from this broker, or if the error is not transient. A Kafka
+            // client looks up the leader and retries by itself.
             slot.is_final = self.exact && (self.only_here || error.0.status != 503);
             slot.is_exhausted = true;
         }
@@ -706,7 +702,8 @@ impl Reading<'_> {
 }
 
 impl Filled {
-    /// Adds the result of each slot, and resizes the lease to the memory that the pages use.
+    /// Adds each partition's page or error, and resizes the memory reservation to the size of the
+    /// pages.
     pub(super) fn with(mut self, mut slots: Vec<Slot>) -> Self {
         slots.sort_by_key(|slot| slot.rank);
 

@@ -95,16 +95,16 @@ impl Search<'_> {
     }
 
     /// Returns a shortest chain of brokers along which replicas or leaderships can be shifted. The
-    /// last broker's count is at least two lower than the first broker's. The chain starts at the
-    /// most loaded broker for which such a chain exists.
+    /// last broker in the chain holds at least two fewer than the first. The chain starts at the
+    /// most loaded broker that has such a chain.
     fn path(&self) -> Option<Vec<usize>> {
         let brokers = self.layout.brokers();
         let load = |broker: &usize| (self.counts[*broker], self.layout.total(self.role, *broker));
         let mut sources: Vec<_> = (0..brokers).collect();
         sources.sort_by_key(|broker| Reverse(load(broker)));
-        // `previous` marks the visited brokers, and is not reset between source brokers. Sources
-        // are tried from most to least loaded. A visited broker that was too loaded to be a target
-        // for an earlier source is also too loaded for any later source.
+        // `previous` marks the visited brokers, and need not be reset between sources. Sources are
+        // tried from most to least loaded. If a broker is too loaded to be the target for one
+        // source, it is also too loaded for all later sources.
         let mut previous: Vec<Option<usize>> = vec![None; brokers];
         for source in sources {
             if previous[source].is_some() {
@@ -135,8 +135,8 @@ impl Search<'_> {
         None
     }
 
-    /// Chooses the partition whose replica or leadership shifts from the broker `pair.0` to the
-    /// broker `pair.1`, and removes that partition from `held[pair.0]`.
+    /// Chooses a partition whose replica or leadership will move from broker `pair.0` to broker
+    /// `pair.1`. Removes that partition from `held[pair.0]`.
     fn take(&mut self, pair: (usize, usize)) -> Option<usize> {
         let mut best = None;
         let mut suitable = 0;

@@ -70,9 +70,9 @@ fn pin_new(change: &mut Change, count: usize) {
     }
 }
 
-/// Extends `change` so that it also sets the `placement` field, such as pinned or free, of each
-/// partition of the affected topic. A partition is left as it is if the `placement` closure returns
-/// `None` for it.
+/// Adds operations to `change` that set the placement (such as pinned or free) of each partition of
+/// the topic. The closure `placement` returns a partition's new placement, or `None` to keep the
+/// current one.
 fn replace(
     image: &Image,
     change: &mut Change,

@@ -28,8 +28,8 @@ const ADDED_HEADERS: [&str; 9] = [
     ID_HEADER,
 ];
 
-/// A record in a dead-letter topic that is a copy of a failed job. The job belongs to the work
-/// queue (a group and a topic) that was passed to `Letter::of`.
+/// A record in a dead-letter topic, holding a copy of a failed job. The job came from the group and
+/// topic that were passed to `Letter::of`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Letter {
@@ -147,8 +147,8 @@ impl Letter {
         })
     }
 
-    /// Returns two sizes in bytes: the size of the original record as it was counted when it was
-    /// published, and the size of only its key and headers.
+    /// Returns two sizes in bytes. The first is the original record's size, counted in the same way
+    /// as for a publish. The second is the size of only its key and headers.
     fn published_size(&self) -> Result<(usize, usize), BatchError> {
         let record = self.record();
         let bare = Record {

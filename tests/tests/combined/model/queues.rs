@@ -226,9 +226,9 @@ impl Run {
         Ok(())
     }
 
-    /// Acknowledges jobs with expired receipts. The broker must reject an expired receipt if a job
-    /// at the same partition and offset is in flight again. Otherwise the broker may accept the
-    /// receipt as a harmless duplicate.
+    /// Acknowledges jobs with expired receipts. If a job at the same partition and offset is in
+    /// flight again, the broker must reject the receipt. In all other cases, the broker may accept
+    /// it as a harmless duplicate.
     pub(super) async fn ack_expired(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic].queues[queue];
         let state = |position| model.jobs.get(position);

@@ -178,8 +178,8 @@ async fn other_topics_store_no_large_batch() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "ordinary", "rf=1").await;
     refusal(&topic, "", raw(&binary(RECORD_BYTES_MAX + 1))).await;
-    // Publish zero bytes as text. The value is within the record size limit, but grows to 6 MiB
-    // when it is escaped as a JSON string, so it must be rejected.
+    // Publish a text value that consists of NUL bytes. It is within the record size limit, but
+    // grows to 6 MiB when it is escaped as a JSON string, so it must be rejected.
     for query in ["", "?delay_ms=1"] {
         refusal(
             &topic,
