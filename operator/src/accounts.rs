@@ -169,8 +169,9 @@ fn record(roll: &mut Roll, event: watcher::Event<Account>) {
 
 impl Accounts {
     async fn pass(&mut self) -> anyhow::Result<()> {
-        // Read the time before sending any request. The timestamp states when the account lists
-        // were current, and the requests below may take a while.
+        // Read the time before the requests below, which may be slow. This timestamp tells the
+        // brokers when the account lists were current, so it must not make them look more recent
+        // than they are.
         let now_ms = Timestamp::now().as_millisecond();
         // Send nothing to a cluster that has authentication disabled. Such a cluster needs no keys,
         // and sending keys would raise its feature level, which prevents older brokers from
@@ -228,9 +229,9 @@ impl Accounts {
         Ok(())
     }
 
-    /// Reads the data that is needed to verify service account tokens from Kubernetes: the signing
-    /// keys, issuers and audiences. `held` is the brokers' current copy, from which former issuers
-    /// are kept.
+    /// Reads the signing keys, issuers and audiences of service account tokens from Kubernetes.
+    /// `held` is the brokers' current copy of this data. The result also includes former issuers
+    /// from `held`.
     async fn keys(&self, held: Option<&AccountKeys>) -> anyhow::Result<AccountKeys> {
         let read = async |path: &str| -> anyhow::Result<Value> {
             let request = http::Request::get(path).body(Vec::new())?;
@@ -258,8 +259,8 @@ impl Accounts {
         // document may be restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
         // Keep former issuers, because pods keep their tokens for a while after the issuer changes.
-        // However, if the brokers hold none of the current keys, their issuers belong to a
-        // different Kubernetes cluster and are dropped.
+        // The exception is when the brokers have none of the current signing keys. Their stored
+        // issuers then come from a different Kubernetes cluster.
         let same_cluster =
             held.filter(|held| held.keys.iter().any(|key| document.keys.contains(key)));
         document.issuers = same_cluster
@@ -279,9 +280,9 @@ impl Accounts {
         Ok(document)
     }
 
-    /// Removes the account lists of some namespaces from `document`, until the document fits into
-    /// `bytes_max`. Returns the namespaces that had to be removed although their service accounts
-    /// have permissions on the brokers.
+    /// Shrinks `document` to at most `bytes_max` bytes by removing the account lists of whole
+    /// namespaces. Namespaces whose service accounts have permissions on the brokers are removed
+    /// last. Returns any such namespaces that were removed.
     async fn trim(
         &self,
         document: &mut AccountKeys,

@@ -361,9 +361,8 @@ async fn build_rust(directory: &Path) -> PathBuf {
     target.join("debug/orders")
 }
 
-/// Runs a program and returns its output. Set `goes_on` for a program that does not exit by itself.
-/// Such a program is interrupted once it has printed as many lines as the expected output `shown`
-/// has.
+/// Runs a program and returns as many lines of its output as the expected output `shown` has. Set
+/// `goes_on` if the program does not exit by itself. It is then interrupted after those lines.
 async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
     let mut child = Command::new(program)
         .stdout(Stdio::piped())

@@ -13,8 +13,8 @@ const MAGIC: &[u8; 4] = b"PSK1";
 const PREFIX_BYTES: usize = 8;
 
 impl Batch {
-    /// Attaches the receipts for a request's idempotency key, if the request has one. `piece` is
-    /// the index of the batch's first record in the request.
+    /// Attaches the deduplication receipts for `claim`, which is the publish request's idempotency
+    /// key, if any. `piece` is the index, within the request, of this batch's first record.
     #[must_use]
     pub fn claimed(self, claim: Option<&Claim>, piece: usize) -> Self {
         let piece = u32::try_from(piece).expect("requests are bounded by limits");

@@ -1,6 +1,8 @@
-//! The safety check before a shutdown. The program that stops a broker first asks that broker
-//! whether the cluster can safely continue without it. Brokers notify each other of their pending
-//! stops, so that a broker does not wait for a peer that is also stopping.
+//! The safety check before a shutdown. A program that wants to stop a broker first asks the broker
+//! whether the cluster can safely continue without it.
+//!
+//! Brokers notify each other of their pending stops, so that no broker relies on, or waits for, a
+//! peer that is also stopping.
 
 use crate::cluster::control::ControlHandle;
 use crate::peer::endpoints::Endpoints;
@@ -55,8 +57,8 @@ struct Own {
 }
 
 impl State {
-    /// Returns this broker's pending stop. It expires if the request is not repeated, because the
-    /// caller may have abandoned the stop.
+    /// Returns this broker's pending stop, if any. The stop expires unless the stop request is
+    /// repeated within `LASTS`, because the requesting program may have given up.
     fn own(&mut self) -> Option<&mut Own> {
         self.own.take_if(|own| own.asked.elapsed() > LASTS);
         self.own.as_mut()
@@ -98,10 +100,12 @@ impl Leave {
     /// Records that this process is about to be stopped, and returns whether it may be stopped now.
     pub(crate) async fn ask(&self, request: LeaveRequest) -> Advice {
         let (waited, going, now) = self.begin(request.now);
-        // Read the status before the image, because the control task publishes the image before the
-        // status. Otherwise a broker whose vote has just been restored could be missed. The older
-        // image would not list it as a voter yet, and the newer status would no longer list it as
-        // about to regain its vote.
+        // Read the status before the image. The control task publishes the image first, so the
+        // image is then at least as new as the status.
+        //
+        // Otherwise the check could miss a broker whose vote was just restored. The old image would
+        // not list it as a voter yet, and the new status would no longer list it in
+        // `regaining_vote`.
         let risks = self.status.borrow().risks.clone();
         let image = self.images.borrow().clone();
         let advice = match image {

@@ -75,7 +75,8 @@ enum ToReplicas {
         leader_epoch: LeaderEpoch,
         reply: oneshot::Sender<bool>,
     },
-    /// Returns the last batch of each producer of a replica.
+    /// Requests the last batch of each producer that is known to this broker's replica of
+    /// `partition`.
     Producers {
         partition: TopicPartition,
         reply: oneshot::Sender<Vec<ProducerBatch>>,
@@ -96,8 +97,9 @@ pub(crate) struct ReplicasHandle {
     inbox: mpsc::Sender<ToReplicas>,
     bytes: Arc<Semaphore>,
     views: Views,
-    /// Counts the appends in flight, and blocks new appends while a partition is paused. A caller
-    /// registers its append here if a leadership handover must wait for that append.
+    /// Counts the appends in flight, so that a leadership handover can wait for them. Admits no new
+    /// appends to a partition that is paused for a handover. Callers must register their appends
+    /// here themselves.
     pub(super) gate: Gate,
     pub(super) signals: Signals,
 }
@@ -220,8 +222,8 @@ impl ReplicasHandle {
         matches!(outcome, Ok(Some(true)))
     }
 
-    /// Returns the last batch of each producer that a replica remembers; `None` if this broker is
-    /// stopping.
+    /// Returns the last batch of each producer that is known to this broker's replica of
+    /// `partition`. Returns `None` if this broker is stopping.
     pub(crate) async fn producers(&self, partition: TopicPartition) -> Option<Vec<ProducerBatch>> {
         let (reply, producers) = oneshot::channel();
         let message = ToReplicas::Producers { partition, reply };
@@ -330,16 +332,17 @@ pub(crate) struct ReplicasTask {
     publishers: HashMap<Ticket, Publisher>,
     /// The newest write that was passed to the store.
     issued: Option<WriteId>,
-    /// The permits of appends that were acknowledged before they were written to disk. Each permit
-    /// keeps the append's bytes counted as in flight until the paired write completes.
+    /// The permits of `acks=none` appends that are acknowledged but not yet on disk, each with the
+    /// id of the write that it waits for. Until that write completes, the permit counts the
+    /// append's bytes as in flight.
     unwritten: VecDeque<(WriteId, OwnedSemaphorePermit)>,
     requests: HashMap<RequestId, oneshot::Sender<ReplicateReply>>,
     confirms: HashMap<Ticket, oneshot::Sender<bool>>,
     links: BTreeMap<BrokerId, mpsc::Sender<ReplicateRequest>>,
     next_ticket: u64,
     sweep_at: Instant,
-    /// The highest request ticket that had been issued when `sweep` last ran. A higher ticket
-    /// belongs to a request that arrived after that.
+    /// The highest ticket (request number) that had been issued when `sweep` last ran. Requests
+    /// with higher tickets arrived since then.
     swept: Ticket,
 }
 
@@ -347,9 +350,8 @@ pub(crate) struct ReplicasTask {
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
 
-    // Tell the state machine whether the disk is full before any replicated records can arrive.
-    // Otherwise, if the disk is full at startup, the state machine would accept those records, and
-    // they would use up the reserved disk space.
+    // Report a full disk to the state machine before any replicated records can arrive. Otherwise
+    // it would accept those records, and they would use up the reserved disk space.
     let storage = Input::Storage {
         healthy: !parts.store.storage_full(),
     };
@@ -439,11 +441,11 @@ impl ReplicasTask {
         Ticket(self.next_ticket)
     }
 
-    /// Removes the appends whose publishers have stopped waiting, which releases their share of the
-    /// limit on bytes in flight. All partitions share that limit, so a partition that cannot commit
-    /// must not be able to exhaust it.
+    /// Stops tracking the appends whose publishers are no longer waiting, so that their bytes no
+    /// longer count as in flight. All partitions share the limit on bytes in flight, and a
+    /// partition that cannot commit must not exhaust it.
     ///
-    /// Appends that arrived since the previous sweep are kept in any case, so that the limit still
+    /// Appends that arrived since the previous sweep are always kept, so that the limit still
     /// bounds the data that is waiting to be written.
     fn sweep(&mut self) {
         let swept = self.swept;

@@ -50,8 +50,8 @@ impl Service {
         Err(ServiceError::new(ProblemCode::Unsupported, detail))
     }
 
-    /// Checks that the cluster's feature level allows work queues and delayed records. These need a
-    /// feature level because older brokers would lose their state.
+    /// Checks that the cluster's feature level allows work queues and delayed records. Older
+    /// brokers would lose the stored state of these features.
     ///
     /// # Errors
     /// Returns `UNSUPPORTED` if the level is not reached after a short wait, as

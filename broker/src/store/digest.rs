@@ -85,7 +85,7 @@ pub(super) fn verify_row(table: &str, row: &Row<'_>) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Reads all rows and the definitions of some tables, and returns their digest.
+/// Returns the digest of `tables`, computed from their definitions and all of their rows.
 pub(super) fn compute(sql: &Connection, tables: &Tables) -> rusqlite::Result<i64> {
     let mut digest = 0;
     for (table, columns) in tables {
@@ -129,9 +129,9 @@ pub(super) fn verify_pages(sql: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Installs triggers on a connection that keep a running digest of `tables` in the column `digest`
-/// of the temporary table `tracked`. The argument `digest` is the initial value, and must be the
-/// current digest of `tables`.
+/// Installs triggers that update the digest of `tables` whenever this connection changes a row. The
+/// digest is kept in the temporary table `tracked`. `digest` must be the current digest of
+/// `tables`.
 pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite::Result<()> {
     // Enable `recursive_triggers`. Without it, the `DELETE` trigger does not fire for a row that
     // `INSERT OR REPLACE` replaces.

@@ -75,7 +75,7 @@ pub struct Verified {
     pub topic: String,
     /// The partition's number.
     pub partition: u32,
-    /// Batches that are intact.
+    /// The number of intact batches.
     pub batches: u64,
     /// The number of batches that could not be checked, because they are encrypted with a storage
     /// key that was not provided.
@@ -379,7 +379,8 @@ impl Source {
         }
     }
 
-    /// Returns where reading can continue after an offset whose row is unreadable.
+    /// Returns the offset at which reading can continue when the stored batch at offset `at` is
+    /// unreadable.
     fn after_unreadable(
         &self,
         partition: TopicPartition,

@@ -72,7 +72,8 @@ impl Store {
         Ok(())
     }
 
-    /// Runs the startup checks on `pubsub.sqlite`. If the file is corrupt, the store stops.
+    /// Repeats the checks of `pubsub.sqlite` that run at startup. If the file is corrupt, the store
+    /// stops.
     ///
     /// # Errors
     /// [`StoreError::CorruptCatalog`], [`StoreError::Closed`], or an SQLite error.
@@ -123,8 +124,8 @@ fn step(
     };
     if let Some(Extent { segment, .. }) = extent {
         shared.segments.drop_cache(segment);
-        // Check explicitly that the segment file still exists. A read would not detect a deleted
-        // file, because a connection that is held open for appends can still read it.
+        // Check explicitly that the segment file still exists. A read could miss the deletion,
+        // because an SQLite connection that is open for appends can still read the deleted file.
         if shared.segments.is_missing(segment) && catalog::extent_at(sql, part.id, from)? == extent
         {
             return unreadable();

@@ -67,9 +67,9 @@ async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Fa
     Ok(all)
 }
 
-/// Adds the topics that were created since the backup began to the manifest. One of them may be a
-/// new dead-letter topic. The saved consumer progress may already count a job as moved to that
-/// topic, so the job would be lost if the topic were not saved.
+/// Adds to the manifest the topics that were created since the backup began. One of them may be a
+/// dead-letter topic. The saved consumer progress may already count a job as moved there, so
+/// omitting the topic would lose the job.
 async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
     let known: BTreeSet<String> = manifest
         .topics

@@ -31,7 +31,7 @@ const CHUNKS_MAX: usize = 4;
 pub(super) struct Reading {
     /// Treat the whole input as one line.
     pub(super) whole: bool,
-    /// The input is binary, so the bytes between two line feeds are left unchanged.
+    /// Treat the input as binary: split it at line feeds, but do not decode it as text.
     pub(super) binary: bool,
     /// The encoding of text that has no byte-order mark; UTF-8 if not given.
     pub(super) encoding: Option<&'static Encoding>,
@@ -41,8 +41,8 @@ pub(super) struct Reading {
     pub(super) arrays: bool,
 }
 
-/// One line without its line ending. Text is in UTF-8, but invalid input is passed through
-/// unchecked.
+/// One line without its line ending. Text has been converted to UTF-8. Input that is assumed to be
+/// UTF-8 already is not validated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
     /// The line number, starting at 1; 0 means the whole input.

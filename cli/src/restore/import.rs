@@ -108,8 +108,8 @@ impl Import<'_> {
     }
 
     /// If the partition already has records, checks that they come from an earlier attempt to
-    /// restore this backup. It does so by comparing the last existing record with the backup's
-    /// record at the same offset.
+    /// restore this backup. Compares only one record: the backup's last record below the
+    /// partition's log end.
     async fn check_existing(&self, state: &ExportPage) -> Result<(), Failure> {
         let complete = state.log_end >= self.log.end;
         let expired = state.log_start == self.log.end && state.log_end == self.log.end;
@@ -137,9 +137,9 @@ impl Import<'_> {
         Err(self.other_records())
     }
 
-    /// Warns if the partition's log start is already past some records of the backup, so that those
-    /// records will not be restored. This is not an error, because an earlier run may have restored
-    /// them before retention deleted them.
+    /// Warns if the cluster has already deleted offsets that the backup contains. The records at
+    /// those offsets are not restored. This is not an error, because an earlier run may have
+    /// restored them before retention deleted them.
     fn warn_of_deleted(&self, state: &ExportPage) {
         let deleted_end = state.log_start.min(self.log.end);
         if deleted_end > self.log.start {
@@ -213,9 +213,9 @@ impl Import<'_> {
     }
 
     /// Returns the part of a batch that lies within the offsets `wanted`, or `None` if there is
-    /// none. Only a batch in the plain format can be split. That is sufficient, because only
-    /// batches from a backup of format version 1 can extend beyond `wanted`, and those are always
-    /// plain.
+    /// none. Only a plain batch (one that needs no decompression or conversion) can be split. Other
+    /// batches never need splitting: only backups of format version 1 have batches that extend
+    /// beyond `wanted`, and all their batches are plain.
     fn within(&self, batch: Batch, wanted: Range<Offset>) -> Result<Option<Batch>, Failure> {
         let kept = batch.base_offset().max(wanted.start)..batch.end_offset().min(wanted.end);
         if kept.is_empty() || kept == (batch.base_offset()..batch.end_offset()) {

@@ -11,9 +11,9 @@ use pubsub_api::ids::ClusterId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the client trusts that an idle address still belongs to its cluster, if the broker
-/// there is older than 0.3.0. Such brokers do not check the cluster id of a request, so the client
-/// must verify the address again after this time.
+/// How long an idle address stays verified if the broker there is older than 0.3.0. Such a broker
+/// does not check a request's cluster id, so the client must check again that the address belongs
+/// to its cluster.
 const VERIFIED_FOR: Duration = Duration::from_secs(5);
 /// How often the list of brokers is fetched, because brokers are added and replaced.
 const DISCOVER_EVERY: Duration = Duration::from_secs(300);
@@ -88,13 +88,12 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster state for a transport that talks to only one broker, in order to
-    /// diagnose that broker. `url` is the broker's advertised address. Returns `None` if the
-    /// cluster id is unknown or the user configured that address.
+    /// Returns the cluster state for a transport that diagnoses the one broker at the advertised
+    /// address `url`. Returns `None` if the cluster id is unknown, or if the user configured `url`.
     ///
-    /// Requests to the address carry the cluster id, but the address is not verified first.
-    /// Verification requires the broker to list the cluster's brokers, and a faulty broker may be
-    /// unable to do that.
+    /// The client does not first verify that `url` belongs to the cluster, because a faulty broker
+    /// may be unable to list the brokers, as verification requires. Requests still carry the
+    /// cluster id.
     pub(super) fn at_advertised(&self, url: &str) -> Option<Self> {
         let id = self
             .identity
@@ -170,8 +169,8 @@ impl Cluster {
         }
     }
 
-    /// Sets the cluster's identity to the one that a broker at a user-configured address reported.
-    /// If this replaces a different identity, discards all learned addresses and returns the
+    /// Sets the cluster's identity, as reported by a broker at a user-configured address. If the
+    /// identity has changed, discards all addresses that were learned from brokers, and returns the
     /// previous identity.
     pub(super) fn adopt(&mut self, identity: Identity) -> Option<Identity> {
         let replaced = self
@@ -199,9 +198,9 @@ impl Cluster {
         }
     }
 
-    /// Records that a response from `url` had no cluster id. Brokers before 0.3.0 never send the
-    /// id, so the address of such a broker stays verified. Newer brokers do send the id, so the
-    /// address of a newer broker must be verified again.
+    /// Records that a response from `url` had no cluster id. That is normal for a broker older than
+    /// 0.3.0, so its address stays verified. If the address was verified as a newer broker, it must
+    /// be verified again.
     pub(super) fn responded_without_id(&mut self, url: &str, now: Instant) {
         let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else {
             return;

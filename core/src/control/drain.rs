@@ -52,10 +52,9 @@ fn draining(image: &Image) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// Checks that enough brokers remain for a topic's replicas after the `leaving` brokers are
-/// drained. `rest` is the number of live brokers that remain. If too few remain, this fails for a
-/// user's topic. For an internal topic, it returns the operation that lowers the replication factor
-/// instead.
+/// Checks that the `rest` live brokers that remain after draining `leaving` are enough for a
+/// topic's replicas. If they are too few, the function fails for a user's topic. For an internal
+/// topic, it instead returns the operation that lowers the replication factor.
 fn make_room(
     leaving: &BTreeSet<BrokerId>,
     id: TopicId,
@@ -200,11 +199,11 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
     ops
 }
 
-/// Returns the operation that moves one partition's replicas off the draining brokers, each to the
-/// most suitable other broker.
+/// Returns the operation that moves one partition's replicas off the draining brokers. Each replica
+/// goes to the most suitable other broker.
 ///
-/// If no other broker is available for a replica, the replica is still removed, provided that the
-/// remaining replicas satisfy the replication factor. An internal topic may shrink to one replica.
+/// A replica that has no available destination is removed if enough other replicas remain. A user's
+/// topic needs as many as its replication factor, and an internal topic needs one.
 fn move_one(
     load: &mut Load,
     leaving: &BTreeSet<BrokerId>,

@@ -49,7 +49,7 @@ pub struct Control {
     pub(super) healthy: bool,
     pub(super) health: Assessment,
     /// The longest recent delay that this broker has observed, such as a slow disk write, and the
-    /// time when it occurred. Timeouts are extended by this delay.
+    /// time when it occurred. The broker extends its timeouts to allow for such delays.
     pub(super) slowest: (Mono, Mono),
     pub(super) balance_mode: BalanceMode,
     /// The lowest cluster feature level that provides the features that this broker needs. The
@@ -65,7 +65,7 @@ pub struct Control {
     pub(super) last_sequence: u64,
     /// This process's broker epoch, once an applied image has shown the process as registered.
     pub(super) registered_as: Option<BrokerEpoch>,
-    /// The time of the last step in which this process did not yet know that it was registered.
+    /// The last time at which `step` ran while `registered_as` was still `None`.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
     /// The other brokers that this broker has learned of from its configuration, from the discovery
@@ -140,7 +140,8 @@ impl Control {
         self.gossip.own.node = node;
     }
 
-    /// Sets whether this broker, as controller, starts rebalances by itself.
+    /// Sets the mode that determines whether this broker, as controller, starts rebalances
+    /// automatically.
     pub fn set_balance_mode(&mut self, mode: BalanceMode) {
         self.balance_mode = mode;
         if mode == BalanceMode::On {
@@ -148,7 +149,8 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker, as controller, starts rebalances by itself.
+    /// Returns the mode that determines whether this broker, as controller, starts rebalances
+    /// automatically.
     pub fn balance_mode(&self) -> BalanceMode {
         self.balance_mode
     }
@@ -171,8 +173,9 @@ impl Control {
         if self.registered_as.is_none() {
             self.unregistered_at = now;
         }
-        // If this process was stalled, extend the timers before handling the input. Otherwise
-        // sessions that no broker could renew during the stall would be treated as expired.
+        // If this process was paused, extend the timers before handling the input. Other brokers
+        // could not renew their sessions during the pause, so those sessions would otherwise appear
+        // to have expired.
         if now > self.due + self.timing.late {
             self.resumed_late(now);
         }
@@ -276,8 +279,8 @@ impl Control {
         self.gossip.others().map(bases).collect()
     }
 
-    /// While this broker is waiting to create a new cluster, returns the other initial voters for
-    /// which it has no gossip entry yet.
+    /// Returns the founders (initial voters) that this broker has not yet heard of through gossip.
+    /// The list is empty unless this broker is waiting to create a new cluster.
     pub fn awaited_founders(&self) -> Vec<BrokerId> {
         if self.applied.is_some() || !self.may_found() {
             return Vec::new();
@@ -307,8 +310,8 @@ impl Control {
             || self.config.rules.without(Weakening::AnyFeatureLevel)
     }
 
-    /// If this program does not support the feature level of the last image that this broker
-    /// accepted, returns that level.
+    /// Returns the feature level of the last accepted image, if this program does not support that
+    /// level.
     fn unreadable(&self) -> Option<u16> {
         let image = self.hard.accepted.as_ref()?;
         (!self.reads(image)).then_some(image.feature_level)

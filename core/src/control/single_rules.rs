@@ -683,9 +683,9 @@ fn gossip(id: u32, run_id: RunId, founders: Option<Vec<BrokerId>>) -> Message {
     })
 }
 
-/// Identifies a process that the state machine orders to exit, with the message that all brokers
-/// must be upgraded to 0.3.0 first. It is either the machine's own process, or a process whose
-/// registration the machine rejects.
+/// A process that the state machine orders to exit because all brokers must first be upgraded to
+/// 0.3.0. `This` is the machine's own process. `Other` is a process whose registration the machine
+/// rejects.
 #[derive(Debug, PartialEq, Eq)]
 enum Stopped {
     This,
@@ -775,8 +775,9 @@ fn release_0_2_never_stops_a_broker_of_a_cluster_that_it_cannot_join() {
     assert_eq!(stopped(&actions), [Stopped::Other(b(1), fixture::run(1))]);
 }
 
-/// The fixture's image lists every broker as running release 0.2.0. Such leftover entries from
-/// stopped processes must not cause any broker to exit.
+/// The fixture's image lists every broker as running release 0.2.0, but those processes have
+/// stopped. A starting broker exits if it hears from a running 0.2.0 broker. These leftover entries
+/// must not have that effect.
 #[test]
 fn traces_of_stopped_brokers_of_release_0_2_stop_nobody() {
     let mut machine = starting_process();

@@ -54,12 +54,11 @@ impl Replicas {
         }
     }
 
-    /// Returns whether a replication request was sent by the sender's current process, and is
+    /// Returns whether a replication request comes from the sender's current process and is
     /// addressed to this broker's current process.
     ///
-    /// A process from before the sender's restart is no longer the leader of any partition. A
-    /// request for a process from before this broker's restart is based on an outdated view of this
-    /// broker's log.
+    /// If the sender has restarted, its old process no longer leads any partition. If this broker
+    /// has restarted, a request to its old process relies on outdated information about its log.
     fn is_current(&self, from: BrokerId, request: &ReplicateRequest) -> bool {
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
             return false;
@@ -128,11 +127,10 @@ impl Replicas {
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
         {
-            // The log may have lost records when this broker restarted, and this is the first
-            // request from the current leader since then. The leader's first requests start at the
-            // log end that the leader had when it learned of the restart. That offset is
-            // `item.from`. So once this log matches the leader's log up to `item.from`, it has
-            // regained any records that it lost.
+            // This is the current leader's first request since this broker restarted, and the
+            // restart may have lost records. The leader starts sending from the log end that it had
+            // when it learned of the restart. So any lost records lie below `item.from`, and the
+            // log is complete once it matches the leader's log up to there.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
 
@@ -144,9 +142,9 @@ impl Replicas {
             return self.refuse_other_records(item, offset);
         }
 
-        // If the logs disagree and the leader has no older records to compare, the follower must
-        // discard its log and start over. That happens when this log ends before the leader's log
-        // start, or holds different records at that offset.
+        // The logs disagree at the leader's log start if this log ends before that offset or has
+        // different records there. The leader has no older records to compare, so the follower must
+        // then discard its log and start over.
         let logs_agree = agrees(log, item, rules);
         let starts_over = !logs_agree && item.from <= item.log_start;
         if !logs_agree && !starts_over {
@@ -265,9 +263,10 @@ impl Replicas {
         }
 
         for batch in new {
-            // Store the batch's idempotency key receipts, except those below the batch's first
-            // offset. Such receipts occur when the start of a gap batch (a placeholder for
-            // compacted records) was cut off because this log already holds those offsets.
+            // Store the batch's deduplication receipts, except those for offsets before the batch.
+            // Only a gap batch (a placeholder for compacted records) can have such receipts.
+            // `missing_part_of_gap` removes the offsets that this log already holds from a gap
+            // batch, but keeps all of its receipts.
             for receipts in batch.receipts() {
                 if receipts.base_offset >= batch.base_offset() {
                     let stored = self.receipts.enter(self.now, partition, receipts.clone());
@@ -344,9 +343,9 @@ fn is_contiguous(item: &ReplicateItem) -> bool {
     true
 }
 
-/// Checks whether the leader has different records at offsets that this log has already deleted
-/// from its start. If so, returns one such offset, at which the leader's record has a newer epoch.
-/// This can happen only after an unclean election, because the deleted records were all committed.
+/// Returns an offset below this log's start at which the leader has a different record, from a
+/// newer epoch. This log deleted only committed records, so such an offset can exist only after an
+/// unclean election.
 fn replaced_offset(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
@@ -435,9 +434,9 @@ fn missing_part_of_gap(log: &Log, gap: &Batch) -> Option<Batch> {
     Some(gap.clone().keeping_receipts(|gap| gap.gap_from(end)))
 }
 
-/// Returns the cut that the log needs before the batch `first` can be appended. Fails with the
-/// batch's offset if the cut would remove records below the high watermark, because a log must
-/// never be truncated below its high watermark (R5).
+/// Returns what must be removed from the log before the batch `first` can be appended. Committed
+/// records must never be truncated (R5). If that would be necessary, fails with the batch's first
+/// offset.
 fn cut_for(log: &Log, first: &Batch) -> Result<Cut, Offset> {
     let base_offset = first.base_offset();
     if base_offset == log.end {

@@ -1,13 +1,14 @@
-//! Keep-alives from a leader to its followers. One keep-alive is sent per link between two brokers,
+//! Keep-alives from a leader to its followers. One keep-alive covers a link between two brokers,
 //! regardless of how many partitions use the link.
 //!
-//! Keep-alives are not needed to deliver updates. A leader sends a request immediately when a
-//! partition has new records, a new high watermark or a new log start, when a follower registers
-//! again, or when leadership must be confirmed.
+//! A keep-alive is an ordinary replication request without batches, and names a different partition
+//! each time. It only detects a broken connection, or that this leader was replaced while cut off
+//! from the controller.
 //!
-//! A keep-alive only detects that the connection is broken, or that this leader was replaced while
-//! it was cut off from the controller. It is an ordinary replication request without batches, and
-//! names a different partition each time.
+//! Updates do not wait for a keep-alive. A leader sends a request immediately when:
+//! - a partition has new records, a new high watermark or a new log start
+//! - a follower registers again
+//! - leadership must be confirmed
 
 use super::Replicas;
 use super::replica::Replica;
@@ -17,9 +18,9 @@ use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
 /// The interval between keep-alive requests on an idle link, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 500;
 /// How long to wait for a new image after a follower has reported a newer leader epoch, in
-/// milliseconds. If the image still lacks that epoch afterwards, this broker sends a request to the
-/// followers of all partitions that it leads, to learn whether it was replaced there too. The value
-/// equals one heartbeat interval.
+/// milliseconds. The value equals one heartbeat interval. If no image with that epoch arrives,
+/// `replaced_due` checks whether this broker has also been replaced as the leader of other
+/// partitions.
 const IMAGE_GRACE_MS: u64 = 250;
 
 /// The state of the `KeepAlive` and `Replaced` timers. At most one of each is pending at a time.

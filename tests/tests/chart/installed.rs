@@ -176,9 +176,9 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
     kubectl(&["delete", "secret", "pubsub-tls"]).await;
     let second = place.certificate("new.example").await;
     assert!(accepts(&second, &second, "new.example"));
-    // Simulate a Helm rollback by restoring the Secret `pubsub-tls` to its first contents. That
-    // Secret includes the CA certificate that clients trust. It no longer matches the CA in the
-    // Secret `pubsub-tls-ca`, which was created later.
+    // Simulate a Helm rollback by restoring the first contents of the Secret `pubsub-tls`. The CA
+    // certificate in that Secret, which clients trust, then differs from the newer CA in the Secret
+    // `pubsub-tls-ca`.
     kubectl(&[
         "patch",
         "secret",
@@ -216,10 +216,10 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
         .kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat())
         .await
         .unwrap();
-    // `broker.upgradeWhileMissing` allows one upgrade while a broker is not ready. None of these
-    // values may allow it: `true` was already used by the installed release, and 2 is not the
-    // number of the new revision. The error suggests the new revision's number, which is always 1
-    // under `helm template`.
+    // `broker.upgradeWhileMissing` permits one upgrade while a broker is not ready. It must be
+    // `true` for the first time, or equal the upgrade's revision number. Here the installed release
+    // has already used `true`, and the revision is always 1 under `helm template`. So all three
+    // values are rejected.
     for expired in ["true", "false", "2"] {
         let said = upgrade(expired).err().unwrap_or_default();
         assert!(
@@ -240,9 +240,9 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
 #[ignore = "needs an API server: make operator"]
 async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
     let place = TestNamespace::new("leaves").await;
-    // Renders an upgrade, and returns the namespaces in which the chart's pre-upgrade Job would
-    // remove the operator's finalizers. The result is the text `NAMESPACES`, or
-    // `NAMESPACES but EXCEPTIONS`. It is `None` if the upgrade has no such Job.
+    // Renders an upgrade, and returns the namespaces in which its pre-upgrade Job would remove the
+    // operator's finalizers. The result is text such as `a but b,c`, where `but` introduces any
+    // excluded namespaces. It is `None` if there is no such Job.
     let released = |settings: &str| {
         let objects = place.upgrade("pubsub", settings).unwrap();
         let job = objects

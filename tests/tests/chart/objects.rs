@@ -121,8 +121,8 @@ pub(crate) fn env(objects: &[Object], component: &str, name: &str) -> Option<Str
     variable["value"].as_str().map(str::to_owned)
 }
 
-/// Returns the settings of a pod that violate the restricted Pod Security Standard or need a
-/// writable root file system.
+/// Returns the pod's settings that either violate the restricted Pod Security Standard or leave the
+/// root file system writable.
 pub(crate) fn breaches(pod: &Value) -> Vec<String> {
     let mut found = Vec::new();
     let mut expect = |right: bool, what: String| {

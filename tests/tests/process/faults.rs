@@ -199,9 +199,9 @@ async fn a_frozen_controller_is_replaced_and_commands_nobody_when_it_wakes_up() 
     wait_listed_everywhere(&cluster, &names).await;
 }
 
-/// Calls `make` to cut some links of broker `cut`, and heals them after 5 seconds, while clients
-/// publish and read. During the cut, creates topics through the other brokers, and also attempts to
-/// create a topic through broker `cut`.
+/// Calls `make` to cut some links of broker `cut` while clients publish and read, and restores the
+/// links after 5 seconds. In the meantime, creates topics through the other brokers, and attempts
+/// to create one through broker `cut`.
 async fn cut_under_load(
     fault: &str,
     cluster: &Arc<Cluster>,
@@ -303,9 +303,9 @@ async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u3
             if made.status == 200 {
                 return Ok(());
             }
-            // The creation failed because the controller has already detected that the leader is
-            // unreachable. Heal the link and create the topic again, so that the next attempt can
-            // start from the beginning.
+            // The controller has already detected that broker `leader` is unreachable, so the
+            // creation failed. Restore the link and create the topic, because the next attempt
+            // starts by deleting it.
             cluster.proxies().heal();
             cluster.wait_ready().await;
             http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}"))
@@ -588,9 +588,8 @@ async fn seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_
 }
 
 /// Freezes a follower, publishes a record, and checks that no broker returns the record to readers.
-/// Returns whether the follower was still in the ISR after the reads. The check is meaningful only
-/// in that case, because the record can be committed without the follower once the follower has
-/// left the ISR.
+/// Returns whether the follower was still in the ISR after the reads. If it was not, the check
+/// proves nothing, because the record may have been committed without the follower.
 async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     let topic = Topic::create(cluster, 1, "uncommitted", "rf=3").await;
     let leader = topic.leader().await;

@@ -56,9 +56,8 @@ fn accepts_large(headers: &HeaderMap) -> bool {
         .contains(LARGE_BATCH_MEDIA_TYPE)
 }
 
-/// Truncates a page of records before its first large batch, which is a batch that exceeds
-/// `BATCH_BYTES_MAX`. This is for clients that do not accept large batches and would treat them as
-/// corrupt.
+/// Truncates a page before its first batch that exceeds `BATCH_BYTES_MAX`. This is for clients that
+/// would treat such a large batch as corrupt.
 ///
 /// # Errors
 /// 413 if the page starts with a large batch.

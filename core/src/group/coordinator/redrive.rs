@@ -28,15 +28,15 @@ impl Ledgers {
         record
     }
 
-    /// Returns the records that restore all ledgers.
+    /// Returns log records from which all ledgers can be rebuilt.
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
         self.0
             .iter()
             .map(|(id, ledger)| records::of_redrive(id, Some(&Change::Whole(ledger.clone()))))
     }
 
-    /// Deletes each ledger for whose id `gone` returns true. Returns the tombstone records that
-    /// write these deletions to the log.
+    /// Deletes each ledger whose id satisfies `gone`. Returns a tombstone for each, to be appended
+    /// to the coordinator's log.
     pub(super) fn forget(&mut self, gone: impl Fn(&LedgerId) -> bool) -> Vec<Record> {
         let ids: Vec<LedgerId> = self.0.keys().filter(|id| gone(id)).cloned().collect();
         ids.into_iter().map(|id| self.change(id, None)).collect()
@@ -65,9 +65,9 @@ impl Ledgers {
         records
     }
 
-    /// Exports the offset ranges of redriven dead letters for a backup, as one `Progress` entry per
-    /// ledger and partition of the dead-letter topic. Skips topics for which `name_of` returns
-    /// `None`.
+    /// Exports the offset ranges of redriven dead letters for a backup. Each ledger yields one
+    /// `Progress` entry per partition of its dead-letter topic. Skips a ledger if `name_of` returns
+    /// `None` for that topic.
     pub(super) fn export(&self, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (id, ledger) in &self.0 {

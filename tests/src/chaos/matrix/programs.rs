@@ -181,9 +181,9 @@ impl Programs {
         Ok(programs)
     }
 
-    /// Waits for the time that the cluster is given to recover from a fault. Then checks that every
-    /// consumer receives all lines that the producers have been given so far, within the clients'
-    /// request timeouts.
+    /// Waits for `RECOVERY`, the time that the cluster may take to recover from a fault. Then
+    /// checks that every consumer receives every line given to the producers so far. The clients'
+    /// request timeouts limit this second wait.
     pub(super) async fn follow(&self, world: &World) -> anyhow::Result<()> {
         world.lasts(RECOVERY).await;
         let recovered = Instant::now();

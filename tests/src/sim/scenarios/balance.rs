@@ -121,9 +121,9 @@ fn forget(world: &mut World, broker: BrokerId) -> Flow {
     })
 }
 
-/// The cluster grows while faults are injected. Then two brokers are drained and forgotten (removed
-/// from the cluster metadata). Both brokers later return. The first has its old volume, and the
-/// second has an empty volume in half of the runs.
+/// The cluster grows while faults are injected. Then brokers 4 and 5 are drained and forgotten
+/// (removed from the cluster metadata), and later return. Broker 4 keeps its volume. Broker 5 loses
+/// its volume in half of the runs.
 pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     lopsided(world)?;
     start_rebalance(world)?;

@@ -1,6 +1,6 @@
-//! The tenant that owns a run's topics. The brokers therefore check every operation against the
-//! tenant's quotas. The partition quota is just large enough for a run, and the other quotas are
-//! too large to be reached.
+//! The tenant that owns the topics of a test run. It exists so that the brokers check every
+//! operation against quotas. The partition quota is just large enough for a run, and the other
+//! quotas are too large to be reached.
 
 use super::lifecycle::{PARTITIONS_MAX, POLICY_VIOLATION};
 use super::operation::Protocol;

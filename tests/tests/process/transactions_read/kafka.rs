@@ -207,9 +207,8 @@ async fn check_isolation(log: &Log, kafka: &mut Connection) {
         );
     }
 
-    // This `read_committed` fetch must wait until the open transaction ends. That transaction's
-    // records would be enough to reach the fetch's minimum size, but they are not readable yet, so
-    // they must not count.
+    // This `read_committed` fetch must wait until the open transaction ends. The transaction's
+    // records would satisfy `bytes_min`, but must not count because they are not readable yet.
     let waiting = fetch(
         kafka,
         topic,

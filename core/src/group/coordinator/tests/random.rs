@@ -169,8 +169,8 @@ impl Life {
                 }
                 (Some(Key::Position(position)), Some(value)) => {
                     let finished: Finished = serde_json::from_slice(value).unwrap();
-                    // A partition's owner only commits increasing offsets, so a lower offset must
-                    // come from a member that had lost the partition.
+                    // A member commits only increasing offsets while a partition is assigned to it.
+                    // So a lower offset must come from a member that has lost the partition.
                     let before = self.told.get(&position.2).copied().unwrap_or(-1);
                     if finished.offset < before {
                         return Err(format!(
@@ -277,8 +277,8 @@ impl Life {
         Ok(())
     }
 
-    /// Checks that the current coordinator would not accept commits for one partition from two
-    /// clients.
+    /// Checks that the current coordinator would accept commits for each partition from at most one
+    /// client.
     fn exclusive(&mut self) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let mut owners: BTreeMap<u32, usize> = BTreeMap::new();

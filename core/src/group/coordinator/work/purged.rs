@@ -1,7 +1,8 @@
 //! Expires the jobs whose records a purge has deleted.
 //!
-//! A queue also detects deleted records when it scans the partition. That is not sufficient,
-//! because a queue scans only while workers are waiting and it is below its limit of open jobs.
+//! A queue also detects deleted records when it scans its partition for new jobs, but it does not
+//! always scan. It scans only while workers are waiting and its limit of open jobs has not been
+//! reached.
 
 use super::Work;
 use crate::ids::{Offset, TopicId};
