@@ -12,9 +12,8 @@ const STEP_LASTS_MS: i64 = 300_000;
 /// For this many milliseconds after the machine has booted, any sudden change of the wall clock is
 /// accepted immediately. A machine usually sets its clock during that period.
 const BOOTING_MS: i64 = 600_000;
-/// Records are not deleted by age while the wall clock appears to have jumped by more than this
-/// many milliseconds. The jump is the difference between the trusted time and the expected time.
-/// The expected time is the time at startup plus the time that has elapsed since.
+/// Deletion by age is suspended while the wall clock's accepted changes since startup add up to
+/// more than this many milliseconds, in either direction.
 const JUMP_MS_MAX: u64 = 3_600_000;
 
 /// A monotonic clock that keeps running while the machine is suspended, as the wall clock does.
@@ -73,9 +72,9 @@ pub(crate) fn trusted_ms() -> i64 {
 }
 
 /// Returns the time to use for deleting records by age, which is the same as [`trusted_ms`].
-/// Returns `None` if the wall clock may be wrong, so that nothing is deleted. That is the case
-/// while a sudden change of the wall clock has not been accepted yet, and while the accepted
-/// changes since startup add up to more than an hour.
+/// Returns `None`, so that nothing is deleted, while the wall clock is suspect:
+/// - a sudden change has not been accepted yet, or
+/// - the accepted changes since startup add up to more than an hour.
 pub(crate) fn deletion_ms() -> Option<i64> {
     let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())

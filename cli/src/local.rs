@@ -192,8 +192,9 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
     Ok((plan, claim))
 }
 
-/// Adds Kafka's standard ports to the plan, and returns a UDP socket that acts as a lock on the
-/// plan's ports. Returns `None` and leaves the plan unchanged if the ports are in use.
+/// Adds the default Kafka ports (9092 and up) to `plan`, the local cluster's configuration. Returns
+/// a UDP socket that acts as a lock on the plan's ports. If the ports are in use, returns `None`
+/// and leaves the plan unchanged.
 fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
     let with_kafka = LocalPlan {
         kafka_port_base: Some(KAFKA_PORT_BASE),
@@ -261,9 +262,8 @@ fn busy_failure(busy: &[BusyPort]) -> Failure {
 /// Returns the number of brokers with which the cluster in the data directory was created. For a
 /// new cluster, stores the plan's number of brokers and returns it.
 ///
-/// Fails if the plan has fewer brokers than the cluster was created with. The initial brokers
-/// remain the cluster's voters, and if no majority of the voters were started, the cluster would
-/// hang without an error.
+/// Fails if the plan has fewer brokers than that. The initial brokers remain the voters, and
+/// without a majority of them the cluster would hang without an error.
 fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
     let file = plan.data.join("founders");
     let written = match std::fs::read_to_string(&file) {

@@ -241,9 +241,8 @@ pub fn still_holds(
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
-    // Treat a cluster without a controller like unreachable brokers, so that the existing status is
-    // kept for a while. A normal controller election therefore does not change the status, because
-    // the election finishes long before the last observation becomes stale.
+    // Treat a missing controller like unreachable brokers, and keep the existing status. A normal
+    // controller election ends long before `age_max`, so it never changes the status.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
 
     let status = topic.status.as_ref();

@@ -16,7 +16,7 @@ const GAP_MAX: u32 = i32::MAX as u32;
 /// The parts of a record that compaction examines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keyed<'a> {
-    /// Position in the partition.
+    /// The record's offset in the partition.
     pub offset: Offset,
     /// The key, if it has one.
     pub key: Option<&'a [u8]>,
@@ -182,8 +182,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns a decompressed copy of the batch whose record count is the number of records that
-    /// are actually present. Use the copy only to iterate over the records.
+    /// Returns a decompressed copy of the batch. The copy's record count excludes the records that
+    /// compaction has removed. Use the copy only to iterate over the records.
     pub(super) fn listed(&self) -> Result<Self, BatchError> {
         let frames = self.body()?;
         let records = self.pieces(&frames).count();
@@ -196,7 +196,7 @@ impl Batch {
     }
 }
 
-/// Consumes one frame from the front of `rest`.
+/// Removes one frame (an encoded record) from the front of `rest`, and returns it.
 fn take_frame<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let end = super::frame_end(rest, 0)?;
     let (bytes, others) = rest.split_at(end);
@@ -291,8 +291,8 @@ mod tests {
                 let read = Batch::decode(thin.bytes().clone()).unwrap();
                 prop_assert_eq!((read.end_offset(), read.producer()), (whole.end_offset(), form.producer()));
                 prop_assert_eq!(content(&read.dense().unwrap()), expected(dropped));
-                // Kafka clients see the remaining record count, and continue after the batch's
-                // original last offset.
+                // The Kafka header counts only the remaining records. It keeps the original last
+                // offset, so that clients continue after the removed records.
                 let for_kafka = read.to_kafka().unwrap();
                 prop_assert_eq!(&for_kafka[57..61], &left.to_be_bytes());
                 prop_assert_eq!(&for_kafka[23..27], &(records - 1).to_be_bytes());

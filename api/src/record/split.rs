@@ -10,9 +10,9 @@ use crate::ids::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::ops::Range;
 
-/// When a stored batch is converted to plain batches for readers, a new plain batch starts after
-/// every `WINDOW` offsets. A read from the middle of the stored batch then need not convert all
-/// earlier records.
+/// Readers get a stored batch as plain (uncompressed, contiguous) batches, and a new one starts
+/// every `WINDOW` offsets. A read from the middle of the stored batch therefore need not convert
+/// all earlier records.
 const WINDOW: u32 = BATCH_RECORDS_MAX as u32;
 
 impl Batch {
@@ -89,9 +89,9 @@ struct Runs<'a> {
 }
 
 impl Runs<'_> {
-    /// Adds a record to the output, and returns `true`. Returns `false` without adding the record
-    /// if it would start a new batch although the finished batches already reach the end of
-    /// `wanted` or the byte limit.
+    /// Adds a record to the output, and returns `true`. Returns `false` instead if the record would
+    /// start a new batch and the output is already complete. The output is complete once it reaches
+    /// the end of `wanted` or the byte limit.
     fn push(
         &mut self,
         delta: u32,

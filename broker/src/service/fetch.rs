@@ -31,9 +31,9 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1_000);
 /// The extra time allowed for network delay in a request to another broker. It is added to the time
 /// that the other broker is asked to wait for records.
 const NETWORK_GRACE: Duration = Duration::from_millis(1_000);
-/// The extra time allowed for reading records from a broker that has just responded to an earlier
-/// request. It is longer than `NETWORK_GRACE`, because the records may be queued behind megabytes
-/// of data for other readers.
+/// Replaces `NETWORK_GRACE` when records are read from a broker that has just responded to an
+/// earlier request. It is longer because the records may be queued behind megabytes of data for
+/// other readers.
 const TRANSFER_GRACE: Duration = Duration::from_millis(3_000);
 
 /// An offset more than this many records past the end is treated as a mistake, rather than as a
@@ -55,9 +55,9 @@ pub(crate) struct Cursor {
     /// The approximate maximum number of bytes to read from this partition. The first batch is read
     /// even if it exceeds this limit.
     pub(crate) bytes_max: usize,
-    /// The leader epoch that the reader expects. It applies only to readers that get batches
-    /// exactly as stored, such as Kafka clients. If the partition is in a different epoch, the
-    /// reader gets the watermarks but no records.
+    /// The leader epoch that the reader expects. If the partition is in a different epoch, the
+    /// reader gets the watermarks but no records. Applies only if `Reading::exact` is set, as for
+    /// Kafka clients.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -78,13 +78,14 @@ impl Cursor {
     }
 }
 
-/// The parameters for reading the pages of one request.
+/// The parameters of one read request, which may cover several partitions.
 #[derive(Clone, Copy)]
 pub(crate) struct Reading<'a> {
     pub(crate) service: &'a Service,
     /// The topics of the cursors.
     pub(crate) topics: &'a [Topic],
-    /// The preferred broker to read from, if it is a live replica.
+    /// The broker to read from by preference. It is ignored unless it is alive and has a replica of
+    /// the partition.
     pub(crate) prefer: Option<BrokerId>,
     /// A hash of the reader's name, used to choose a replica. It spreads different readers over the
     /// replicas, and keeps each reader on the same replica.
@@ -106,7 +107,7 @@ pub(crate) struct Reading<'a> {
     /// The isolation level, which determines whether reads end at the high watermark or at the last
     /// stable offset. It applies only if `exact` is set. See [`Fetch::isolation`].
     pub(crate) isolation: Isolation,
-    /// The maximum number of records in all pages together.
+    /// The maximum number of records to read from all partitions together.
     pub(crate) records_max: u32,
     /// The approximate maximum number of bytes to read from all partitions together. The first
     /// batch is read even if it exceeds this limit.
@@ -114,14 +115,14 @@ pub(crate) struct Reading<'a> {
     /// Whether the reader always receives whole batches. If not, a response may end in the middle
     /// of a batch, and that batch is cached for the reader's next request.
     pub(crate) whole_batches: bool,
-    /// How long to keep retrying if no replica can serve the read. The retries may continue past
-    /// the reader's deadline for waiting for new records.
+    /// How long to keep retrying if no replica can serve the read. This is independent of how long
+    /// the reader waits for new records, and may extend past that deadline.
     pub(crate) retry_for: Duration,
 }
 
 impl<'a> Reading<'a> {
-    /// Returns the parameters for reading one record from any replica, including just-acknowledged
-    /// records.
+    /// Returns the parameters for reading one record from any replica. The read also sees records
+    /// that were only just acknowledged.
     pub(crate) fn of(service: &'a Service, topic: &'a Topic, cx: &'a Context) -> Self {
         Self {
             topics: std::slice::from_ref(topic),
@@ -204,8 +205,9 @@ impl Service {
             .fold(READ_BYTES, usize::max)
     }
 
-    /// Returns a cached page that contains `offset`. Returns `None` if there is no such page or it
-    /// may be outdated, because the leader epoch has changed or the record has been deleted.
+    /// Returns the cached page (a run of records) that contains `offset`, if any. Returns `None` if
+    /// the page may be outdated: the leader epoch has changed, or the record at `offset` has been
+    /// deleted.
     pub(crate) fn current_page(&self, at: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
         let page = self.pages.find(at, offset)?;
 
@@ -304,9 +306,8 @@ pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     partition_of_key(name.as_bytes(), u32::MAX)
 }
 
-/// Returns the replicas that may serve a reader, in this order: the preferred replica, this broker,
-/// and the other in-sync replicas. `sticky` selects which of the other in-sync replicas comes
-/// first.
+/// Returns the replicas that may serve a reader, in this order: `prefer`, this broker, and the
+/// other in-sync replicas. `sticky` selects which of the other in-sync replicas comes first.
 pub(crate) fn candidates(
     image: &Image,
     entry: &PartitionEntry,

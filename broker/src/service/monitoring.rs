@@ -33,8 +33,7 @@ const UNSTABLE_SHOWN_MAX: usize = 1_000;
 /// interactively.
 const WITHIN: Duration = Duration::from_millis(700);
 
-/// The maximum number of groups for which `Monitor::leases` reports when their members' sessions
-/// expire.
+/// The maximum number of groups whose session expiry times `Monitor::leases` reports.
 const GROUPS_SHOWN_MAX: usize = 64;
 
 /// The timeout for querying groups during a monitoring request.
@@ -210,10 +209,9 @@ impl Monitor<'_> {
         metrics.text()
     }
 
-    /// Returns when each group's lease on each topic expires, in seconds since the Unix epoch. The
-    /// lease lasts until the sessions of all members that are assigned partitions of the topic have
-    /// expired. The keys have the form `topic|group`. Groups that cannot be described before the
-    /// timeout are omitted.
+    /// Maps `topic|group` to the time at which the group's lease on the topic expires, in seconds
+    /// since the Unix epoch. The lease is the longest remaining session among the members that are
+    /// assigned partitions of the topic. Groups that cannot be described in time are omitted.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
         let mut leases = BTreeMap::new();
@@ -407,9 +405,8 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
             continue;
         };
         let entry = image.partition(*at);
-        // Count only the ISR members that are alive. Once the ISR has shrunk to its minimum size, a
-        // member stays in it even while that member is down. Writes then have to wait for that
-        // member.
+        // Count only the ISR members that are alive. A broker that is down stays in the ISR if the
+        // ISR is already at its minimum size. Writes then have to wait for that broker.
         let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
         let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
         let led = in_sync.filter(|_| view.role == Role::Leader);
@@ -450,9 +447,9 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     }
 }
 
-/// Sets the last stable offset metrics. They cover the partitions that this broker leads and in
-/// which an open transaction blocks readers. If there are too many such partitions, only those
-/// whose last stable offset is furthest behind the high watermark are reported.
+/// Sets the last stable offset metrics for the partitions that this broker leads. A partition is
+/// included only if an open transaction blocks its readers. If there are too many, those with the
+/// largest gap between last stable offset and high watermark are chosen.
 fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
     let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();

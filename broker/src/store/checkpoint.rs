@@ -38,8 +38,8 @@ pub(super) struct LogKeeper {
     /// reader is using it. Without the wait, overlapping reads could prevent the restart
     /// indefinitely.
     reset_at: i64,
-    /// If a long-running reader has prevented a restart of the write-ahead log, the next attempt is
-    /// made when the log has this many pages, instead of at `reset_at`. Otherwise this is 0.
+    /// The number of pages at which to retry restarting the write-ahead log, after a long-running
+    /// reader has prevented a restart. It overrides `reset_at`, and is 0 if no retry is pending.
     waits_until: i64,
     /// Bytes of records that were added since the last checkpoint.
     added: u64,
@@ -135,8 +135,9 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
     Ok(whole)
 }
 
-/// If `keep` is true, SQLite leaves the write-ahead log untouched when the connection is closed. If
-/// it is false, SQLite checkpoints and deletes the log on close, even after a failed sync.
+/// Sets whether SQLite leaves the write-ahead log untouched when the connection is closed. If
+/// `keep` is false, SQLite checkpoints and deletes the log on close. It does so even after a failed
+/// sync, when a checkpoint is unsafe.
 pub(super) fn keep_log_on_close(connection: &Connection, keep: bool) -> rusqlite::Result<()> {
     connection
         .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, keep)

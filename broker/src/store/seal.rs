@@ -111,10 +111,11 @@ pub(crate) struct Sealer {
 pub(crate) struct Unopened;
 
 impl Sealer {
-    /// Builds a `Sealer` that can decrypt stored batches. Each row of the table `key` describes the
-    /// session key of an earlier run of the broker, which is derived again from the matching
-    /// storage key in `keys`. Also returns the row id and key id of each row that matches none of
-    /// `keys`.
+    /// Builds a `Sealer` that can decrypt stored batches. Each run of the broker encrypted with its
+    /// own session key, which a row of the table `key` describes. This function derives those
+    /// session keys again from the storage keys in `keys`.
+    ///
+    /// Also returns the row id and storage key id of each row that matches none of `keys`.
     pub(super) fn load<'a>(
         connection: &Connection,
         keys: impl Iterator<Item = &'a StorageKey> + Clone,

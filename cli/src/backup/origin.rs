@@ -27,9 +27,8 @@ pub(crate) enum Origin<'a> {
 }
 
 impl<'a> Origin<'a> {
-    /// Opens a saved partition for reading. Chunks that are not needed to read from `offset` may be
-    /// skipped. The reader always returns the last batch before `offset`, and may return earlier
-    /// batches too.
+    /// Opens a saved partition for reading at or before the last batch that precedes `offset`.
+    /// Earlier chunks may be skipped.
     pub(crate) fn log(self, log: &'a SavedLog, offset: Offset) -> Result<Reader<'a>, Failure> {
         let first = log
             .chunks
@@ -154,8 +153,9 @@ impl<'a> Verifier<'a> {
         })
     }
 
-    /// Verifies the files of a backup. Removes from `manifest` each topic, and the grants or
-    /// tenants, whose files are missing or corrupt. Returns the errors for the removed entries.
+    /// Verifies the files of a backup. If the files of a topic, of the grants or of the tenants are
+    /// missing or corrupt, removes that entry from `manifest`. Returns an error for each removed
+    /// entry.
     pub(crate) async fn check(
         &self,
         manifest: &mut Manifest,

@@ -1,8 +1,8 @@
-//! Deletes old backups from a bucket, and the chunks that are no longer referenced.
+//! Deletes old backups from a bucket, and then the chunks that no backup references.
 //!
-//! A run (one execution of `pubsub backup`) can reuse a chunk from an earlier run only while a
-//! manifest or a checkpoint references that chunk. New chunks always get new names. A chunk that
-//! becomes unreferenced therefore stays unreferenced, and may be deleted at any later time.
+//! A backup references chunks through its manifest, or through its checkpoint while it is
+//! unfinished. A new backup reuses only chunks that are still referenced, and gives new chunks new
+//! names. So an unreferenced chunk stays unreferenced, and may be deleted at any later time.
 
 use super::bucket::{BACKUPS, Bucket, DATA, RUNS, Unread};
 use super::upload::{ABANDONED_AFTER, Checkpoint};
@@ -78,9 +78,9 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
 }
 
 async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
-    // List the chunks before listing the checkpoints and manifests. A backup writes its checkpoint
-    // before it uploads any chunk. For every chunk listed here, the loop below therefore finds the
-    // checkpoint or manifest of the backup that uploaded it, unless that has been deleted.
+    // List the chunks first. A backup writes a checkpoint (a record of its progress) before it
+    // uploads any chunk. So each listed chunk's backup already has a checkpoint or manifest, and
+    // the loop below finds it unless it has been deleted.
     let mut chunks = bucket.list(DATA).await?;
     let mut seen = BTreeSet::new();
     // A backup that finishes during one iteration replaces its checkpoint with a manifest, and the

@@ -172,17 +172,16 @@ impl fmt::Display for Finding {
 /// independently, so a missing record is legitimate if a newer record with the same key follows.
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
-    /// Records that are missing from one replica but present on another. Maps the broker that lacks
-    /// the record, and the record's key, to the record's offset. An entry is removed when a newer
-    /// record or tombstone with that key is found. Any entry that remains at the end is a real
-    /// difference.
+    /// Maps a broker and a record key to the offset of a record that this broker lacks but another
+    /// replica has. The entry is removed when a newer record or tombstone with that key is found.
+    /// Any entry that remains at the end is a real difference.
     owed: BTreeMap<(BrokerId, String), Offset>,
 }
 
 impl Superseded {
-    /// Skips the record at `offset`, which only some replicas have. For each replica that lacks the
-    /// record, remembers that a newer record with the same key must follow, unless the record is a
-    /// tombstone. Fails if the record has no key, because compaction cannot explain its absence.
+    /// Skips the record at `offset`, which only some replicas have. Unless the record is a
+    /// tombstone, notes that each replica without it must have a newer record with the same key.
+    /// Fails if the record has no key, because compaction cannot explain its absence.
     fn pass_over(&mut self, replicas: &mut [Replica], offset: Offset) -> Result<(), Difference> {
         let has = |replica: &&Replica| replica.first() == Some(offset);
         let holder = replicas.iter().find(has).expect("one has the lowest");
@@ -217,7 +216,8 @@ impl Superseded {
         }
     }
 
-    /// Returns the first record that a replica lacks although no newer record has its key.
+    /// Returns the first missing record that compaction cannot explain, because no newer record has
+    /// the same key.
     pub(super) fn left(self) -> Option<Difference> {
         let first = self.owed.into_iter().min_by_key(|(_, offset)| *offset);
         first.map(|((broker, _), offset)| Difference::missing(broker, offset))

@@ -28,7 +28,8 @@ impl Span {
     pub(crate) fn send<'a>(topic: &str, records: &'a [NewRecord]) -> (Self, Cow<'a, [NewRecord]>) {
         let own = records.iter().take(LINKS_MAX).filter_map(own_context);
         let links: Vec<Link> = own.map(Link::with_context).collect();
-        // The span has the kind `Producer` only if its context is added to at least one record.
+        // Use the kind `Producer` only if some record will carry this span's context. Records that
+        // already have a trace context keep their own.
         let is_producer = records.iter().any(|record| own_context(record).is_none());
         let kind = if is_producer {
             SpanKind::Producer

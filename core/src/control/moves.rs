@@ -38,9 +38,8 @@ pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Ve
 
 /// Returns a copy of the partition entry that moves the partition to the `wanted` replicas.
 ///
-/// Any move in progress is abandoned. That move may have been adding a replica that is not in
-/// `wanted`. If such a replica is not in sync yet, it is dropped immediately, because nothing
-/// depends on it.
+/// Any move in progress is abandoned. If that move was adding a replica that is neither wanted nor
+/// in sync yet, the replica is dropped immediately, because nothing depends on it.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
     let held = |id: &BrokerId| entry.replicas.contains(id) && !entry.adding.contains(id);
     let adding: Vec<_> = wanted
@@ -63,16 +62,16 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
     }
 }
 
-/// Returns the operations that finish the moves whose added replicas are in sync.
+/// Returns the operations that finish each move whose added replicas are in sync. A move finishes
+/// only if enough of the remaining ISR members are alive, so that a working partition stays
+/// available.
 ///
-/// One commit drops the removed replicas. If the leader is among them, the same commit elects a new
-/// leader in the next leader epoch. This is safe even if the old leader has not learned of the
-/// change. Before the old leader commits a record, it waits for all replicas in its ISR and for all
-/// replicas that it has requested to add to the ISR. The remaining ISR members therefore hold every
-/// record that the old leader can still commit.
+/// One metadata change drops the removed replicas. If the leader is among them, the same change
+/// elects a new leader in the next leader epoch.
 ///
-/// A move finishes only if enough of the remaining ISR members are alive. Otherwise finishing the
-/// move could make a working partition unavailable.
+/// This is safe even if the old leader has not learned of the change. It commits a record only
+/// after its whole ISR has it, including replicas that it has requested to add. So the remaining
+/// ISR members hold every record that the old leader can still commit.
 pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let moving = image
         .partitions()
@@ -102,8 +101,8 @@ fn finished(
     }
     isr.retain(|id| replicas.contains(id));
     let floor = size(entry.floor(config)).min(replicas.len());
-    // Count ISR members on draining brokers as alive. A drain waits for this move to finish, so the
-    // move must not wait for the drain.
+    // Count ISR members on draining brokers as alive. Otherwise this move could wait for the drain,
+    // while the drain waits for this move.
     let alive = image.count_alive(&isr);
     if !entry.removing.is_empty() && alive < floor {
         return None;
@@ -130,10 +129,9 @@ fn finished(
             })?;
         lead(&mut next, Some(successor));
     } else if image.balancing.is_used() && !entry.removing.is_empty() && entry.leader.is_some() {
-        // Start a new leader epoch even though the leader is not being removed, because the removed
-        // replicas delete their records only after the leader epoch has advanced. If the partition
-        // was not placed manually, also elect its first available in-sync replica, which is
-        // normally the preferred one.
+        // Removed replicas delete their records only after the leader epoch has advanced. So start
+        // a new epoch, although the leader is not being removed. Unless the partition is pinned,
+        // also elect its first available in-sync replica, which is normally the preferred one.
         let first = candidate(image, &next, avoid, rules).filter(|_| !entry.placement.is_pinned());
         lead(&mut next, first.or(entry.leader));
     }
@@ -220,13 +218,12 @@ pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Re
     })
 }
 
-/// Returns a copy of the partition entry in which the move is cancelled, so that the original
-/// replicas are the target again. Their order may differ from the original order, because the
-/// current leader is put first.
+/// Returns a copy of the partition entry with its move cancelled. The original replicas become the
+/// target again, with the current leader first.
 ///
-/// Added replicas that are already in sync are removed as in any move, once enough other replicas
-/// are in sync. Added replicas are kept if the partition needs them to reach the replication
-/// factor. Such replicas were added because the factor was raised, not because of a move.
+/// An added replica that is already in sync is removed as in any move, once enough other replicas
+/// are in sync. However, added replicas stay if the original ones are fewer than the replication
+/// factor. In that case they were added because the factor was raised.
 pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> PartitionEntry {
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
@@ -238,8 +235,8 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
         .filter(|id| !entry.adding.contains(id))
         .collect();
     if before.is_empty() {
-        // The original replicas have since been removed by request, so there is nothing to revert
-        // to.
+        // An administrator has removed all of the original replicas during the move, so there is
+        // nothing to revert to.
         return entry.clone();
     }
     if let Some(at) = before.iter().position(|id| entry.leader == Some(*id)) {
@@ -252,10 +249,10 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
     retarget(entry, &before)
 }
 
-/// Returns the operations that adjust every partition to a new replication factor. If `min_isr` is
-/// raised above a partition's current number of in-sync replicas, the previous `min_isr` applies to
-/// that partition until enough replicas are in sync. A topic therefore keeps accepting writes while
-/// it gains replicas.
+/// Returns the operations that adjust every partition to a new replication factor or `min_isr`.
+///
+/// A partition may have too few in-sync replicas for a raised `min_isr`. It then keeps the previous
+/// `min_isr` until enough replicas are in sync, so that it continues to accept writes.
 pub(super) fn resize(
     image: &Image,
     id: TopicId,
@@ -326,9 +323,8 @@ pub(super) fn resize(
     Ok(ops)
 }
 
-/// Chooses the follower in `replicas` that is best to remove. In order of preference, that is a
-/// dead follower, a follower outside the ISR, a follower in the same zone as another replica, or
-/// the last follower in the list.
+/// Chooses which follower in `replicas` to remove. Prefers a dead follower, then one outside the
+/// ISR, then one that shares a zone with another replica, and finally the last in the list.
 fn spare_replica(
     image: &Image,
     load: &Load,

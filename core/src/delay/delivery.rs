@@ -13,10 +13,11 @@ use std::collections::BTreeMap;
 pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
-        // Keep the original partition unless the records were partitioned by key and the topic has
-        // gained partitions since. The comparison uses `>=` because the intent's partition count
-        // can even be lower than the count at publish time. That happens if the broker that created
-        // the intent had outdated metadata.
+        // Keep the original partition, unless the records were partitioned by key and the topic has
+        // gained partitions since.
+        //
+        // `before` is the partition count at publish time, and `intent.partitions` is the count
+        // when delivery began. The latter can even be lower, if it came from outdated metadata.
         if wait
             .keyed_among
             .is_none_or(|before| before >= intent.partitions)

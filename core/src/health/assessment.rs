@@ -19,9 +19,9 @@ pub struct Assessment {
     /// usual. They are avoided as leaders, because Kafka clients must connect to a partition's
     /// leader.
     pub at_connection_limit: BTreeSet<BrokerId>,
-    /// The allowance by which timeouts are extended while brokers are slow, in milliseconds. It
-    /// equals the measured duration of a disk sync or a process pause. It is 0 if both are too
-    /// short to matter.
+    /// The delay that timeouts must allow for while brokers are slow, in milliseconds. It is the
+    /// measured duration of a disk sync or of a process pause, whichever is longer. It is 0 if both
+    /// are too short to matter.
     pub allowance_ms: u64,
 }
 

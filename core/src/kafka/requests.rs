@@ -15,10 +15,9 @@ pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
 /// Reads a list of topics, each with its partitions. If a partition is listed twice, `merge`
 /// combines the two entries.
 ///
-/// The request is rejected as malformed if a topic's name is too long or the topic lists too many
-/// partitions. Otherwise the response could be huge, because it repeats the topic's name in the
-/// error of every partition. Real clients never send such a topic, since they list only partitions
-/// whose leader they know.
+/// The request is malformed if a topic exceeds the limit on name length or partition count. The
+/// response repeats the name in every partition's error, so it could otherwise be huge. Real
+/// clients list only partitions that exist, and so stay within both limits.
 fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
@@ -181,7 +180,8 @@ pub struct ListOffset {
     pub leader_epoch: i32,
     /// Milliseconds since the Unix epoch, or a negative number that stands for an [`OffsetSpec`].
     pub timestamp: i64,
-    /// The isolation level, which determines the partition's end offset.
+    /// The isolation level. With `read_committed`, the latest offset is the last stable offset
+    /// instead of the high watermark.
     pub isolation: Isolation,
 }
 

@@ -15,14 +15,14 @@
 use crate::ids::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-/// The newest leader whose log this replica's log is known to match. When two logs with different
-/// records are compared, the log that matches the newer leader is chosen.
+/// Identifies the newest leader whose log is known to match this replica's log. If two replicas
+/// have different records, the one that matches the newer leader wins the comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     /// The epoch of the leader whose log was matched, or 0 if no match has been recorded.
     pub epoch: LeaderEpoch,
-    /// The offset below which this log matches that leader's log. `None` means that the whole log
-    /// matches, including records that are appended later.
+    /// The offset below which this log matches the log of the leader of `epoch`. `None` means that
+    /// the whole log matches, including records that are appended later.
     pub end: Option<Offset>,
 }
 
@@ -32,8 +32,8 @@ pub struct LogSummary {
     pub(super) start: Offset,
     pub(super) high_watermark: Offset,
     pub(super) end: Offset,
-    /// The start offset of each epoch, beginning with the epoch of the last record below the high
-    /// watermark.
+    /// Leader epochs with their first offsets. The list begins with the epoch of the last committed
+    /// record, and includes all later epochs.
     pub(super) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(super) verified: Verified,
     /// Whether the log has been verified as complete since its process started.
@@ -64,9 +64,10 @@ impl LogSummary {
         shared_epochs.fold(committed.max(unknown), Offset::max)
     }
 
-    /// Returns a sort key for this log's records from `offset` on, or `None` if it has no such
-    /// records. Logs are ranked first by whether any of these records is known to be committed, and
-    /// then by the epoch of the newest leader that had the records.
+    /// Returns a sort key for the part of this log from `offset` on, or `None` if that part is
+    /// empty. The key's first element is whether the part has a record that is known to be
+    /// committed. Its second element is the newest epoch whose leader is known to have had records
+    /// of this part.
     fn rank(&self, offset: Offset) -> Option<(bool, LeaderEpoch)> {
         let mut newest = self
             .epochs
@@ -89,10 +90,10 @@ impl LogSummary {
         Some(next.map_or(self.end, |(_, start)| *start))
     }
 
-    /// Returns the offset below which this log does not know the leader epochs of its records. That
-    /// is the log start if the log was reset (emptied and restarted at a later offset), and 0
-    /// otherwise. Records below the log start are deleted, so a comparison treats them as equal to
-    /// the records of any other log.
+    /// Returns the offset below which this log does not know its records' leader epochs. That is
+    /// the log start if the log was reset (emptied and restarted at a later offset), and 0
+    /// otherwise. The records below that offset are deleted, so a comparison assumes that they
+    /// match the other log.
     fn unknown_end(&self) -> Offset {
         let is_known = self
             .epochs

@@ -19,7 +19,8 @@ pub struct Outcome {
     pub broken: Option<(&'static str, Vec<String>)>,
     /// Whether the search completed.
     pub finished: bool,
-    /// Whether the model reached its goal states.
+    /// Whether the search reached the states that the model requires to be reachable (its
+    /// `Sometimes` properties).
     pub reached: bool,
 }
 
@@ -167,9 +168,9 @@ where
     }
 }
 
-/// Replays a trace from the initial state, skipping any step that is not possible at its turn.
-/// Returns the steps that were performed until the property `law` was violated, or `None` if it was
-/// never violated.
+/// Replays a trace from the initial state, skipping steps that are not possible in the current
+/// state. Returns the steps performed until the property `law` was violated, or `None` if it never
+/// was.
 fn replay<M>(model: &M, trace: &[M::Action], law: &Property<M>) -> Option<Vec<M::Action>>
 where
     M: Model,

@@ -85,8 +85,8 @@ fn small(world: &mut World, below: u64) -> u32 {
 
 fn resized(world: &mut World, min_isr: u32) -> TopicPatch {
     let replication_factor = Some(min_isr + small(world, 3));
-    // Omit `min_isr` from half of the requests. If the topic has the default `min_isr`, such a
-    // request changes `min_isr` along with the replication factor.
+    // Omit `min_isr` from half of the requests. A topic with the default `min_isr` then gets the
+    // default for its new replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
     TopicPatch::default()
         .with_replication_factor(replication_factor)

@@ -100,8 +100,8 @@ pub(crate) struct Transactors {
     /// Whether client faults are enabled: requests are lost, repeated and delayed, and producers
     /// give up.
     is_fallible: bool,
-    /// For each transactional id, whether its consumer group had no pending offsets when it was
-    /// last read. An offset is pending until the transaction that wrote it ends.
+    /// For each transactional id, whether the last read of its consumer group's offsets found none
+    /// pending. An offset is pending until the transaction that wrote it ends.
     is_settled: [bool; NAMES],
     pub(crate) checks: TransactionChecks,
 }
@@ -603,20 +603,20 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// Returns whether request number `step` is outdated, because its producer uses version 1 of
-    /// the transaction protocol and has already sent a later request.
+    /// Returns whether request number `step` is outdated: its producer uses version 1 of the
+    /// transaction protocol, and has already sent a later request.
     ///
-    /// The simulator drops outdated requests. Version 1 cannot distinguish between a producer's
-    /// transactions, so an outdated request could join or end the next transaction. Requests that
-    /// the coordinator has already verified are not dropped, and may be delayed arbitrarily.
+    /// Version 1 cannot distinguish between a producer's transactions, so an outdated request could
+    /// join or end the next transaction. The simulator therefore drops such a request, unless the
+    /// coordinator has already verified it. Verified requests may be delayed arbitrarily.
     fn is_overtaken(&self, life: u64, step: u64) -> bool {
         let transactor = &self.transactors.list[&life];
         !transactor.raises_epoch && transactor.step != step
     }
 }
 
-/// Returns a transactional Kafka batch of two identical records. Their value is derived from the
-/// ticket `value`.
+/// Returns a transactional Kafka batch of two identical records. Their value is derived from
+/// `value`, which is the id (ticket) of a request.
 fn batch_of(producer: ProducerEpoch, sequence: i32, value: Ticket) -> Batch {
     let producer = Producer {
         id: producer.id.cast_signed(),

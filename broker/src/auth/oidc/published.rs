@@ -103,9 +103,9 @@ impl Published {
         Ok(Self { discovery, keys })
     }
 
-    /// Loads the saved endpoints and keys. Returns `None` if the file cannot be read, or if it was
-    /// saved for a different issuer URL under the same configured name. This function blocks on
-    /// file IO.
+    /// Loads the saved endpoints and keys. Returns `None` if the file cannot be read, or if the
+    /// issuer's configured URL has changed since the file was saved. This function blocks on file
+    /// IO.
     pub(super) fn load(config: &IssuerConfig, file: &Path) -> Option<Self> {
         let saved: Self = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The extra time that is allowed for network delay. It is added to the time that a peek, which is
-/// a request for a partition's next jobs, may wait for new records.
+/// The extra time that a peek (a request for a work queue's next jobs) is allowed for network
+/// delay. It is added to the time that the peek may wait for new records.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// A client that asks the leader of any partition for the next records that a work queue can
@@ -91,9 +91,9 @@ pub(crate) async fn found_here(
                 .await
                 .ok()?;
 
-            // Get the current log start, because retention may have deleted records during the
-            // read. With the old log start, the coordinator would mistake those deleted records for
-            // records that the group's filter excluded.
+            // Retention may have deleted records during the read, so get the log start again.
+            // Otherwise the coordinator would assume that the group's filter had excluded the
+            // deleted records.
             let current = view.borrow().clone();
             if batches.is_empty() && current.leader_epoch != seen.leader_epoch {
                 // The leader epoch changed during the read, so the log may have been truncated.

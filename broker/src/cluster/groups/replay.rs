@@ -56,9 +56,9 @@ pub(super) async fn load(
     Some(groups)
 }
 
-/// Replays the records in `[from, end)`. Delays, such as the retry delay of a job, are stored in
-/// the log as durations. Each record is therefore replayed with its age according to the wall
-/// clock, which determines how much of a delay has already elapsed.
+/// Replays the records in `[from, end)`. The log stores delays, such as a job's retry delay, as
+/// durations. Each record is therefore replayed with its age by the wall clock, to determine how
+/// much of the delay has already elapsed.
 fn replay(groups: &mut Groups, batches: &[Batch], from: Offset, end: Offset) -> Option<Offset> {
     for record in batches.iter().flat_map(Batch::records) {
         if record.offset >= from && record.offset < end {

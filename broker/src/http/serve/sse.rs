@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-/// How long a browser waits before it reconnects after a transient error, in milliseconds, if the
-/// error specifies no retry delay.
+/// The default delay, in milliseconds, before a browser reconnects after a transient error. It
+/// applies if the error specifies no retry delay.
 const COME_BACK_MS: u64 = 2_000;
 
 /// Returns an event stream response with this body.

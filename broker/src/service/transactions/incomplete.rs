@@ -168,9 +168,8 @@ impl Service {
         if open.is_empty() {
             return Ok((open, unreachable));
         }
-        // A transaction that ended normally after the first query of the leaders is also unknown to
-        // its coordinator. Query the leaders again, so that such a transaction is not reported as
-        // hanging.
+        // A transaction may have ended normally since the leaders were queried, so that its
+        // coordinator no longer lists it. Query the leaders again to avoid reporting it as hanging.
         let (still_open, more) = self.oldest_open(leaders).await;
         let unreachable: BTreeSet<_> = unreachable.into_iter().chain(more).collect();
         Ok((&open & &still_open, unreachable.into_iter().collect()))

@@ -58,8 +58,8 @@ type Slot = Arc<Mutex<Option<Connection>>>;
 /// The key index file, with one connection for the task that writes it and one for lookups.
 pub(super) struct IndexFile {
     path: PathBuf,
-    /// A value that identifies the volume, storage key and file format that the index belongs to.
-    /// It is also stored in the file, so that a file written with different ones is detected.
+    /// A hash that identifies the index's volume, storage key and file format. The file stores it
+    /// too, so a mismatch shows that the file belongs to another volume, key or format.
     check: Hash,
     writer: Slot,
     reader: Slot,

@@ -130,9 +130,9 @@ impl World {
         }
     }
 
-    /// Joins the group as a new member named `consumer`, which fences any existing member with that
-    /// name. Returns the member epoch, the assigned partitions, and the partitions whose offset was
-    /// committed by another consumer.
+    /// Joins the group as a new member named `consumer`, and so fences any existing member with
+    /// that name. Returns the member epoch, the assigned partitions, and the partitions whose
+    /// offset another consumer committed.
     fn join_as_new(
         &mut self,
         now: Mono,

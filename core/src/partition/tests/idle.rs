@@ -109,8 +109,9 @@ fn a_log_start_that_was_lost_on_the_way_is_sent_again() {
     assert_eq!(world.view(3).log_start, 1);
 }
 
-/// Returns a test cluster in which broker 3 was fenced and removed from the ISR. Its last response
-/// is so old that it must respond again before it can rejoin.
+/// Returns a test cluster in which broker 3 was fenced and removed from the ISR. Its last
+/// replication response is too old to count, so it must respond to the leader again before it can
+/// rejoin the ISR.
 fn with_a_silent_outsider() -> World {
     let mut world = idle(World::new(1).without_keep_alives());
     world.fence(3);
@@ -140,9 +141,9 @@ fn a_member_that_joins_while_leadership_is_being_confirmed_is_asked_too() {
     let mut world = with_a_silent_outsider();
     world.unfence(3);
     world.learn(1);
-    // Start a leadership confirmation while broker 3 is about to rejoin the ISR. The replication
-    // request in flight to broker 3 was sent before the confirmation began, so the leader must send
-    // it another request.
+    // Ask the leader to confirm its leadership while broker 3 is about to rejoin the ISR. The
+    // request in flight to broker 3 was sent earlier, so its response confirms nothing. The leader
+    // must send broker 3 another request.
     world.step(
         1,
         Input::Confirm {

@@ -32,9 +32,9 @@ pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
 }
 
 /// A leader does not know that it has been replaced, and lacks the records that its successor
-/// accepted. The old leader therefore sees a gap in a producer's sequence numbers. It must not
-/// respond that the producer's record is definitely not stored, because the producer would then
-/// reuse the sequence number for another record.
+/// accepted. It therefore sees a gap in a producer's sequence numbers. It must not report the
+/// producer's record as definitely not stored, because the successor may have it. The producer
+/// would then reuse the sequence number for another record.
 pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let settled = |world: &mut World| !world.has_under_way(0, cast.partition);
