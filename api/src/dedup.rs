@@ -1,8 +1,9 @@
 //! Deduplication by idempotency key: how a publish is identified, and what replicas store about it.
 //!
 //! A request is stored as one or more *pieces*, each appended to one partition. A replica that
-//! appends a piece keeps a [`Receipt`] for it until the topic's window ends. Receipts are sent
-//! alongside their batch and are never part of its bytes, so no client can read or forge them.
+//! appends a piece keeps a [`Receipt`] for it until the topic's deduplication window has passed.
+//! Brokers send each other receipts alongside a batch, never inside it, so no client can read or
+//! forge them.
 
 pub mod codec;
 pub mod fingerprint;
@@ -28,8 +29,8 @@ impl KeyHash {
         Self(words(named.chain_update([0]).chain_update(key)))
     }
 
-    /// Returns a number, derived from this hash, that selects the partition for those records of
-    /// the request that have no record key.
+    /// Returns a number derived from this hash. It selects the partition for the request's records
+    /// that have no record key.
     pub fn turn(self) -> u32 {
         u32::try_from(self.0[1] >> 32).expect("32 bits")
     }
@@ -42,7 +43,7 @@ fn words(hash: Sha256) -> [u64; 2] {
 }
 
 /// How a request's records were divided among partitions. A retry is divided in the same way, even
-/// if the topic has changed.
+/// if the topic's partition count or partitioner has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     partitions: u16,
@@ -103,11 +104,12 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Returns a request id that is the same for every retry of the request.
+    /// Returns a request id that is the same for every retry of the request. The id is a hash that
+    /// covers the idempotency key.
     ///
-    /// Other tenants may see the request id, and must not be able to use it to verify a guess of
-    /// the idempotency key. The hash therefore includes `internal`, the id of an internal topic,
-    /// which tenants do not know.
+    /// Other tenants may see the id, and must not be able to test guesses of the key against it.
+    /// The hash therefore also covers `internal`, the id of an internal topic, which tenants do not
+    /// know.
     pub fn request_id(&self, internal: TopicId) -> Uuid {
         let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
         let [high, low] = words(
@@ -158,8 +160,8 @@ pub struct Receipt {
     pub delta: u32,
 }
 
-/// The deduplication receipts of one batch that have the same topic and the same deduplication
-/// window.
+/// A group of deduplication receipts. All belong to the same batch, and have the same topic and
+/// deduplication window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipts {
     /// The topic that the requests published to. For delayed records, this differs from the
@@ -178,8 +180,8 @@ pub struct Receipts {
 /// Deduplication receipts as they are stored on disk, together with their id in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredReceipts {
-    /// An id that is unique across all replicas on a broker. Ids increase, so that a database
-    /// commit only adds rows at the end of one table.
+    /// The id of these receipts, which is unique across all replicas on a broker. Ids increase, so
+    /// that a database commit adds rows only at the end of the receipts' table.
     pub id: u64,
     pub receipts: Receipts,
 }

@@ -1,16 +1,16 @@
 //! Tracks whether a broker is still in contact with its cluster, and which partitions the broker
 //! may serve after it has lost contact.
 //!
-//! A broker that has lost contact with the controller cannot determine whether the cluster has
-//! replaced it, or whether the whole cluster has no controller. However, a partition cannot commit
-//! records without at least one member of its ISR. The broker's view of a partition is therefore
-//! still current if all ISR members respond, and none of them reports that the broker was fenced.
+//! A broker that has lost contact with the controller cannot know whether the cluster has continued
+//! without it, or has no controller at all. However, a partition can commit records only with the
+//! help of an ISR member. So the broker's information about a partition is still current if all ISR
+//! members respond, and none reports the broker as fenced.
 //!
 //! A broker that is in contact with the controller knows each partition's leader. It can serve a
 //! partition only if it can reach that leader.
 //!
 //! Time is measured in ticks, which are counted only while this process runs. A pause of this
-//! process is therefore not mistaken for other brokers being unresponsive.
+//! process therefore does not make other brokers appear unresponsive.
 
 use crate::control::Status;
 use crate::control::image::{Image, PartitionEntry};
@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The time between two ticks, in milliseconds, before it is multiplied by `PUBSUB_TIMEOUT_SCALE`.
 pub const TICK_MS: u64 = 250;
-/// The number of ticks between two requests to a responsive controller.
+/// How many ticks after its last confirmation from the controller this broker queries the
+/// controller again.
 const PROBE_TICKS: u64 = 4;
 /// After this many ticks without confirmation from the controller, this broker asks all other
 /// brokers and the discovery service which brokers are alive.
@@ -115,7 +116,8 @@ pub struct Detached {
 }
 
 impl Detached {
-    /// Returns whether a partition may have records or a leader that this broker does not know.
+    /// Returns whether this broker's information about a partition may be outdated: the partition
+    /// may have newer records or a new leader.
     pub fn is_stale(&self, entry: &PartitionEntry) -> bool {
         let needed = if self.has_controller {
             entry.leader.as_slice()
@@ -125,12 +127,11 @@ impl Detached {
         !needed.iter().all(|member| self.reachable.contains(member))
     }
 
-    /// Returns whether a client that uses these partitions should switch to another broker. A
-    /// partition is stale if it may have records or a leader that this broker does not know.
+    /// Returns whether a client that uses these partitions should switch to another broker.
     ///
-    /// The client should switch if all of the partitions are stale. If only some are stale, the
-    /// client should switch only if other brokers are known to be serving clients without this
-    /// broker.
+    /// A partition is stale if it may have records or a leader that this broker does not know. The
+    /// client should switch if all of the partitions are stale. One stale partition is enough if
+    /// the other brokers are known to be serving clients without this broker.
     pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
         let mut has_stale = false;
         let mut has_current = false;
@@ -151,7 +152,7 @@ pub struct Contact {
     me: BrokerId,
     rules: Rules,
     now: u64,
-    /// When the controller last confirmed that this broker is a live member.
+    /// The tick at which the controller last confirmed that this broker is a live member.
     confirmed_at: u64,
     reached_at: BTreeMap<BrokerId, u64>,
     excluded_at: Option<u64>,

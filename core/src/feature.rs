@@ -19,21 +19,21 @@ pub enum Feature {
     Compaction,
     /// Brokers store the state of work queues, and delayed records.
     Queues,
-    /// A work queue can use the setting `dead_letters=all`. A group with that setting that reads a
-    /// dead-letter topic receives the dead letters of all groups, not only its own.
+    /// A work queue can use the setting `dead_letters=all`. When such a queue reads a dead-letter
+    /// topic, it receives the dead letters of all groups, not only those of its own group.
     AllDeadLetters,
     /// Batches and the progress of consumers can be imported from a backup.
     Backups,
-    /// Delayed records can be cancelled. This needs brokers to log which records they are about to
-    /// deliver, and older brokers deliver records without doing so.
+    /// Delayed records can be cancelled. For that, a broker must write to its log which records it
+    /// is about to deliver. Older brokers do not.
     DelayCancellation,
     /// Replicas store which idempotency keys were used, so that repeated publishes can be
     /// deduplicated.
     Deduplication,
     /// Grants can name OIDC users and user groups, and can give the `monitor` permission.
     ExtendedGrants,
-    /// Coordinators store how long each group has been idle. A coordinator of an older release
-    /// would not reset that time when the group is used.
+    /// Coordinators store how long each group has been idle, so that idle groups can expire. A
+    /// coordinator of an older release would not reset that time when the group is used.
     GroupExpiry,
     /// The image records that a topic has gained partitions.
     GrownTopics,
@@ -47,9 +47,10 @@ pub enum Feature {
     /// Logs hold Kafka batches that are too large to be converted into a single uncompressed batch
     /// of Pubsub's own format.
     LargeKafkaBatches,
-    /// A topic may raise its record limit above the default.
+    /// A topic may raise its record size limit above the default.
     LargeRecords,
-    /// Records can be deleted on request, so a log can start inside a batch.
+    /// Records can be purged (deleted on request). A purge can move the log start into the middle
+    /// of a batch.
     Purge,
     /// The image holds the state of rebalances and of manual placement, and brokers can be removed
     /// from the image.
@@ -58,7 +59,7 @@ pub enum Feature {
     Redrive,
     /// The image holds tenants.
     Tenants,
-    /// The image holds partitioners, deduplication windows and Kafka settings.
+    /// The image holds each topic's partitioner, deduplication window and Kafka settings.
     TopicExtras,
     /// Kafka producers can use transactions.
     Transactions,

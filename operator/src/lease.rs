@@ -1,23 +1,23 @@
 //! Leader election: only the operator that holds the Lease is active.
 //!
-//! The holder renews the Lease several times per lease duration. The holder stops by itself if it
-//! could not renew for [`RENEW_SHARE`] thirds of the duration. Another operator takes the Lease
-//! only after seeing it unchanged for the whole duration, measured on its own clock. By then the
-//! holder has stopped, regardless of clock skew. Each write is conditional on the version that was
-//! read, so if two operators try to take the Lease at once, one of them fails.
+//! The holder renews the Lease several times per lease duration. If it cannot renew for
+//! [`RENEW_SHARE`] thirds of the duration, it stops. Another operator takes the Lease only after
+//! seeing it unchanged for the whole duration, measured on its own clock. By then the holder has
+//! stopped, regardless of clock skew. Each write is conditional on the version that was read, so
+//! two operators cannot both take the Lease.
 //!
-//! The Lease also reveals when the API server's database was restored from a backup, because the
-//! Lease then has an older version or is missing. The holder starts over in that case, since its
-//! cached objects and watch positions are no longer valid.
+//! If the Lease is missing or has reverted to an older version, the API server's database may have
+//! been restored from a backup. The holder then starts over, because its cached objects and watches
+//! are no longer valid.
 //!
-//! The `release` command removes all finalizers before the operator is uninstalled. The command
-//! takes the Lease to *hold off* the running operators, which means to keep them inactive. It never
-//! renews the Lease. It also keeps the Lease when it exits, because otherwise the operator that is
-//! being uninstalled would become active again.
+//! Before the operator is uninstalled, its `release` command removes all finalizers. The command
+//! takes the Lease to *hold off* the running operators, that is, to keep them inactive. It never
+//! renews the Lease. It does not give the Lease up on exit either, because those operators would
+//! become active again.
 //!
 //! A later installation should not have to wait for that Lease to expire. The command therefore
-//! records in the Lease the service account of the operators that it holds off. An operator with a
-//! different account belongs to a later installation, and may take the Lease immediately.
+//! writes the held-off operators' service account into the Lease. An operator with a different
+//! account belongs to a later installation, and may take the Lease immediately.
 
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -57,7 +57,8 @@ enum Decision {
     Wait(Duration),
 }
 
-/// The operator that is reading a Lease (the observer), and the time at which it reads it.
+/// What an operator (the observer) knows when it reads a Lease: its own identity, the time, and how
+/// long the Lease has been unchanged.
 #[derive(Clone, Copy, Debug)]
 struct Observation<'a> {
     me: &'a str,
@@ -101,8 +102,9 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
             return Decision::Take;
         }
         // The `release` command holds this Lease and never renews it. Measure the elapsed time from
-        // the Lease's timestamp, so that an operator that started later does not wait for the full
-        // duration. A clock skew of a few seconds is harmless here.
+        // the Lease's timestamp, so that a newly started operator need not wait for the full
+        // duration. This compares the clocks of two machines, but a skew of a few seconds is
+        // harmless here.
         let written = spec
             .renew_time
             .map(|time| observation.now.duration_since(time.0));
@@ -483,8 +485,8 @@ mod tests {
             (held_by("other", -1), 0, Decision::Take),
         ];
         for (lease, unchanged_for, decision) in cases {
-            // `now` is long after the Lease's renewal time. `decide` must ignore that time, because
-            // the holder's clock may be far behind.
+            // By the observer's clock (`now`), the Lease was renewed long ago. `decide` must ignore
+            // the Lease's renewal time, because the holder's clock may be far behind.
             let observation = Observation {
                 me: "me",
                 account: None,

@@ -100,7 +100,8 @@ impl Conversation {
             )
             .await;
 
-            // `fetched` has one result for each partition that was resolved, in the same order.
+            // `fetched` has one result for each partition that passed the lookup and authorization,
+            // in request order.
             let mut fetched = fetched.into_iter();
             let mut result_of = |(index, resolution): (i32, Result<(), Code>)| match resolution {
                 Ok(()) => (index, fetched.next().unwrap_or_default()),
@@ -130,12 +131,12 @@ impl Conversation {
 
 /// Reads the partitions in `wanted`, and returns one result for each.
 ///
-/// If `only_here` is `true`, only this broker's own replicas serve the read. That suits clients
-/// that can reach every broker. `only_here` is `false` on the outside port, which serves clients
-/// that can reach only one address.
+/// `only_here` restricts the read to this broker's own replicas, which suits clients that can reach
+/// every broker. It is false on the *outside port*, the Kafka port for clients that can reach only
+/// one address.
 ///
-/// On the outside port, the leader epoch in the request is ignored. That port does not report
-/// leader epochs, and some clients then send the first epoch instead of omitting the epoch.
+/// If `only_here` is false, the leader epoch in the request is ignored. The outside port reports no
+/// leader epochs, and some clients then send the first epoch instead of none.
 pub(crate) async fn fetched(
     service: &Service,
     cx: &Context,

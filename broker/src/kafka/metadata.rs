@@ -215,7 +215,8 @@ impl Kafka {
         metadata
     }
 
-    /// Returns the error code for a missing topic that the caller is allowed to see.
+    /// Returns the error code for a topic that does not exist. The caller must have permission to
+    /// describe a topic of that name.
     fn missing_code(&self, cx: &Context, name: &str, options: MetadataOptions) -> Code {
         if TopicName::try_from(name).is_err() {
             Code::InvalidTopic

@@ -79,8 +79,8 @@ impl Connection {
         self.0.closed.cancelled().await;
     }
 
-    /// Keeps a clone of `token` for as long as the connection exists. The token's owner can then
-    /// count its connections from the reference count.
+    /// Keeps a clone of `token` for as long as the connection exists. The token's reference count
+    /// then shows how many connections hold it.
     pub(crate) fn hold(&self, token: &Arc<()>) {
         self.0
             .tokens
@@ -99,7 +99,8 @@ impl Connection {
     }
 
     /// Returns whether the client received the whole of its last response within `PROMPT_MS`
-    /// milliseconds. If so, its next response has a higher priority for memory.
+    /// milliseconds. If so, its next response gets priority over those of slower clients when
+    /// memory is scarce.
     pub(crate) fn is_prompt(&self) -> bool {
         self.0.is_prompt.load(Ordering::Relaxed)
     }

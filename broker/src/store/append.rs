@@ -80,12 +80,11 @@ impl Appender {
         Ok(())
     }
 
-    /// Returns whether one more topic can have its own segment, and closes another topic's segment
-    /// if that is necessary.
+    /// Returns whether one more topic can have its own segment. May close another topic's segment
+    /// to make that possible.
     ///
-    /// A segment that is small and was recently used is never closed. Otherwise, if there were more
-    /// than `OWNERS_MAX` busy topics, they would keep evicting each other, and every append would
-    /// create a new file.
+    /// A small, recently used segment is never closed. Otherwise, more than `OWNERS_MAX` busy
+    /// topics would keep evicting each other, and every append would create a new file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
         let owners = self.open.keys().flatten().count();
         if owners < OWNERS_MAX {
@@ -252,7 +251,7 @@ impl OpenSegment {
     }
 
     /// Inserts the batches of a run, and returns the extents that cover them. Consecutive batches
-    /// share an extent up to `extent_bytes`.
+    /// share an extent as long as its size stays within `extent_bytes`.
     fn insert(
         &mut self,
         sql: &Connection,

@@ -1,8 +1,9 @@
-//! The catalog in `pubsub.sqlite`, which maps the offsets of each replica to rows of segments.
+//! The catalog in `pubsub.sqlite`. The table `segment` lists the segment files, and the table
+//! `extent` maps each replica's offsets to rows in those files.
 //!
-//! A segment is added to the catalog before its file is created, and removed from the catalog after
-//! its file is deleted. A crash therefore never leaves a segment file that the catalog does not
-//! list. If such a file is found, `pubsub.sqlite` must have been replaced with an outdated copy.
+//! A row is added to `segment` before the file is created, and is removed after the file is
+//! deleted. A crash therefore never leaves an unlisted segment file. If one is found,
+//! `pubsub.sqlite` must have been replaced with an outdated copy.
 
 use super::digest::verify_row;
 use super::error::corrupt;
@@ -49,8 +50,7 @@ impl Extent {
         })
     }
 
-    /// Checks that there is no gap in the catalog before this extent. `offset` is the offset up to
-    /// which the log is already known to be complete.
+    /// Checks that the catalog has no gap between `offset` and the start of this extent.
     pub(super) fn verify_follows(&self, offset: Offset) -> rusqlite::Result<()> {
         if self.start > offset {
             return Err(corrupt(format!(

@@ -59,7 +59,7 @@ impl EventLog {
         })
     }
 
-    /// Returns the id of the volume to which the event ids belong.
+    /// Returns the id of this broker's volume. Event ids are meaningful only within that volume.
     pub fn volume(&self) -> StorageId {
         self.volume
     }
@@ -124,9 +124,9 @@ fn page(
     let mut rows = statement.query(params![i64::try_from(after).unwrap_or(i64::MAX), limit])?;
     while let Some(row) = rows.next()? {
         page.end = unsigned(row, 0)?;
-        // A new event may have been stored since `page.newest` was queried, so raise `page.newest`
-        // if necessary. This is done inside the loop, where `page.end` is the id of a real event.
-        // Before the first row, `page.end` is the caller's `after`, which can be any value.
+        // An event may have been stored since `page.newest` was queried, so raise it if necessary.
+        // Do so only here in the loop: before the first row, `page.end` is the caller's `after`,
+        // which need not be a real id.
         page.newest = page.newest.max(page.end);
         // Skip an event that cannot be parsed, because another release may have stored it in a
         // different format. Skipping is safe, because events are used only for display.

@@ -24,7 +24,7 @@ pub(super) struct Change {
     pub(super) added: Vec<Arc<HeadRow>>,
 }
 
-/// The state that a log will have after the commit.
+/// The state that a log will have after the SQLite transaction commits.
 pub(super) struct Draft<'a> {
     pub(super) partition: TopicPartition,
     pub(super) part: Part,
@@ -182,8 +182,8 @@ impl<'a> Transaction<'a> {
         let mut is_edited = false;
 
         if let Some(draft) = draft.as_mut().filter(|draft| draft.part.id == part) {
-            // Save the replica before the edit. Unsaved changes to producer state are stored only
-            // in head rows, and the edit may remove those rows.
+            // Save the replica's producer state before the edit, which may remove head rows. Until
+            // it is saved, the latest state can be recovered only from those rows.
             if draft.part.is_unsaved {
                 draft.save(self.sql)?;
             }
@@ -227,10 +227,11 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Writes the new batches of `topics` directly into segments. The caller must already have
-    /// prepared `appender` for those topics. Any older batches that the same logs have in the head
-    /// are moved too, because a log's batches in the head must always come after its batches in
-    /// segments.
+    /// Writes the new batches of `topics` directly into segments. `appender` must already be
+    /// prepared for those topics.
+    ///
+    /// In each log, the batches in segments must precede the batches in the head. So any older
+    /// batches in the head are moved to segments too.
     pub(super) fn bypass_head(
         &mut self,
         appender: &mut Appender,
@@ -243,8 +244,8 @@ impl<'a> Transaction<'a> {
                 .last()
                 .is_some_and(|last| last.id >= self.first_new_id);
             if has_new && topics.contains_key(&draft.partition.topic) {
-                // Save the replica before its rows are removed from the head. Unsaved changes to
-                // producer state are stored only in those rows.
+                // Save the replica's producer state before its rows leave the head. Until it is
+                // saved, the latest state can be recovered only from those rows.
                 draft.save(self.sql)?;
                 moved.push(MovedRows {
                     partition: draft.partition,
@@ -279,10 +280,9 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Inserts the new head rows in id order, so that SQLite appends them. Stores the database
-    /// file's digest (whole-file checksum) if there are new rows, or if `has_written` reports that
-    /// the transaction wrote something else. Returns the changes to apply to the logs' in-memory
-    /// state.
+    /// Inserts the new head rows in id order, so that SQLite appends them to the table. If anything
+    /// was written, also stores the file's digest (whole-file checksum). `has_written` reports
+    /// writes other than these rows. Returns the changes to apply to the logs' in-memory state.
     pub(super) fn finish(
         &mut self,
         has_written: bool,

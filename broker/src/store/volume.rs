@@ -221,10 +221,9 @@ fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'stati
         .find(|known| known.as_bytes() == name)
 }
 
-/// Returns the name of a FUSE file system if its mount entry shows that it is remote. The check is
-/// needed because many FUSE file systems are local, such as those that encrypt or merge local
-/// directories. `mounts` is the text of `/proc/self/mountinfo`, and `device` is the device number
-/// to look up in that text.
+/// Returns the name of the FUSE file system on `device`, if that file system is remote. Many are
+/// local, such as those that encrypt or merge directories. `mounts` is the text of
+/// `/proc/self/mountinfo`.
 fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
     let mount = mounts
         .lines()
@@ -300,9 +299,8 @@ pub(crate) struct Space {
     /// The size in bytes of the free pages in `pubsub.sqlite` that remain after batches have moved
     /// from the head to segments. SQLite reuses these pages before it grows the file.
     reusable: AtomicU64,
-    /// Whether the head (the staging area for recently written batches) is full and cannot be
-    /// flushed to segments, for any reason. Unlike `is_blocked`, this also covers causes other than
-    /// a lack of disk space.
+    /// Whether the head is full and cannot be flushed to segments, for any reason. `is_blocked`
+    /// covers only a lack of disk space.
     pub(super) is_backlogged: AtomicBool,
     /// Whether the head is full and cannot be flushed for lack of disk space.
     is_blocked: AtomicBool,
@@ -312,9 +310,9 @@ pub(crate) struct Space {
 /// The default free-space threshold for rejecting records is 5 % of the file system, but at least
 /// this many bytes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The free disk space, in bytes, that is reserved for deletions and cluster metadata. Consumer
-/// group state may still be written after new records are rejected, but it may not use this last
-/// reserve.
+/// The free disk space, in bytes, that is reserved for deletions and cluster metadata. As the disk
+/// fills up, new records are rejected first. Consumer group state is rejected once only this
+/// reserve is left.
 const RESERVE_KEPT_BYTES: u64 = 16 << 20;
 
 impl Space {
@@ -335,7 +333,8 @@ impl Space {
     }
 
     fn ask(&self) {
-        // If the query fails, the next write will report the problem.
+        // A failed query keeps the previous values. If the disk has a real problem, the next write
+        // reports it.
         if let Ok(stat) = rustix::fs::statvfs(&self.dir) {
             self.free.store(
                 stat.f_bavail.saturating_mul(stat.f_frsize),
@@ -387,10 +386,11 @@ impl Space {
             .unwrap_or_else(|| FREE_BYTES_MIN.max(self.total_bytes() / 20))
     }
 
-    /// Returns whether new records must be rejected for lack of disk space. Reusable free pages
-    /// inside `pubsub.sqlite` count toward the required free space, `free_bytes_min`. However, at
-    /// least a quarter of that amount must be free on the file system itself, because a write first
-    /// grows the write-ahead log and only later reuses those pages.
+    /// Returns whether new records must be rejected for lack of disk space.
+    ///
+    /// Free pages inside `pubsub.sqlite` count toward the required `free_bytes_min`. However, a
+    /// write grows the write-ahead log before it can reuse those pages. So at least a quarter of
+    /// `free_bytes_min` must be free on the file system itself.
     pub(crate) fn is_full(&self) -> bool {
         let free = self.free_bytes();
         let least = self.free_bytes_min();

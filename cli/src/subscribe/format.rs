@@ -87,9 +87,9 @@ impl Printer {
                 out.write_all(b"\n")
             }
             Format::Json => {
-                // Print the original JSON text only if fitting the value on one line changed it.
-                // Never print it for a value that a Kafka client published as plain text, because
-                // the JSON encoding of such a value is not part of the record.
+                // Add the original JSON text only if the value had to be reformatted to fit on one
+                // line. Omit it if a Kafka client published the value as plain text, because such a
+                // record has no original JSON.
                 let is_changed =
                     value != record.value.get() && !kafka.is_some_and(|form| form.text);
                 let exact = Exact {

@@ -198,8 +198,9 @@ impl<'a> JoinGroup<'a> {
             Ok(protocol)
         });
         let mut protocols = repeats::merged(protocols?.unwrap_or_default(), |_, _| {});
-        // Ignore an assignor if its name or the protocol type is too long, because these names are
-        // stored for as long as the member exists.
+        // The assignor names and the protocol type are stored for as long as the member exists, so
+        // limit their length. An overlong name drops that assignor, and an overlong protocol type
+        // drops all assignors.
         protocols.retain(|(name, _)| {
             name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX
         });
@@ -226,8 +227,8 @@ impl<'a> JoinGroup<'a> {
     /// that the coordinator computes, as is the case for Kafka Streams members.
     ///
     /// # Errors
-    /// [`Malformed`] if the member's metadata for a standard assignor is invalid. This is no error
-    /// for other assignors, because they may use their own format.
+    /// [`Malformed`] if the member's metadata for a standard assignor cannot be parsed. Other
+    /// assignors may use their own format, so their unparsable metadata yields `None` instead.
     pub fn subscription(&self) -> Result<Option<Subscriptions>, Malformed> {
         let first = self
             .protocols
@@ -243,8 +244,8 @@ impl<'a> JoinGroup<'a> {
 /// A successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The coordinator assigns the partitions, so no member becomes the leader. Holds the
-    /// generation and the assignor.
+    /// The coordinator assigns the partitions, so no member becomes the group leader. The fields
+    /// are the generation id and the assignor's name.
     ByCoordinator(i32, String),
     /// A member computes the assignment.
     ByMember(Generation),
@@ -263,9 +264,8 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
         Err(_) => (-1, None, None),
     };
     let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
-    // If the assignment already exists, the group leader must not compute a new one. Before version
-    // 9, the response has no field that tells the leader to skip the assignment. A leader that uses
-    // such a version therefore gets the response of an ordinary member.
+    // If the assignment already exists, the group leader must not compute a new one. Responses
+    // before version 9 have no field for that, so they treat the leader as an ordinary member.
     let led = led.filter(|_| v >= 9 || !skips);
     if v >= 2 {
         to.i32(0);

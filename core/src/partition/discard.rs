@@ -1,11 +1,11 @@
 //! Discards the records of a replica that has moved to another broker (T1).
 //!
-//! The records cannot be discarded immediately. The replica might be moved back before its leader
-//! notices the first move. The leader could then add it to the ISR because of an earlier
-//! acknowledgement, and the replica must still have the records that it acknowledged.
+//! The records cannot be discarded immediately, because the replica might be moved back before its
+//! leader notices the first move. The leader could then add it to the ISR on the basis of an
+//! earlier acknowledgement. The replica must still have the acknowledged records in that case.
 //!
-//! An acknowledgement is valid only within its leader epoch. So the records are kept until an image
-//! omits this replica and also has a newer leader epoch than the replica has ever followed.
+//! An acknowledgement is valid only within its leader epoch. So the records are discarded only when
+//! an image omits this replica and has a newer leader epoch than the replica has ever followed.
 
 use super::Replicas;
 use super::log::Log;
@@ -14,8 +14,8 @@ use crate::ids::TopicPartition;
 use crate::rules::Weakening;
 
 impl Replicas {
-    /// Empties an offline replica that `entry` does not assign to this broker, if no leader can
-    /// rely on its records.
+    /// Deletes the records of an offline replica that `entry` does not assign to this broker. Keeps
+    /// them if a leader may still rely on them.
     pub(super) fn discard(&mut self, partition: TopicPartition, entry: &PartitionEntry) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

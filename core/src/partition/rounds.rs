@@ -21,14 +21,14 @@ pub(super) const IN_FLIGHT_MS: u64 = 10;
 /// and publishers.
 pub(super) const RETURN_MS_MIN: u64 = 2;
 pub(super) const RETURN_MS_MAX: u64 = 8;
-/// After a commit, the leader normally waits briefly for the acknowledged publishers to publish
-/// again. If too few do, it skips that wait for a number of commits, up to this maximum.
+/// The maximum number of consecutive commits after which the leader does not wait for publishers to
+/// publish again. The leader skips this wait when too few publishers made use of the previous one.
 const SKIPPED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
-    /// No wait is in progress. Records may be appended as soon as the broker has delivered all its
-    /// queued inputs to this state machine.
+    /// No wait is in progress. Records may be appended as soon as the `Flush` input shows that no
+    /// more appends are queued.
     #[default]
     Open,
     /// A commit is in flight, and new records wait for it.
@@ -49,14 +49,13 @@ pub(super) struct Rounds {
     /// Whether some of the waiting records must not be delayed.
     is_urgent: bool,
     /// Whether an append has arrived since the last `Flush` input. The broker sends `Flush` after
-    /// it has delivered its queued appends to this state machine, so more appends may follow while
-    /// this is true.
+    /// the last of its queued appends, so more appends may follow while this is true.
     is_unflushed: bool,
-    /// The number of upcoming commits after which the leader does not wait for the acknowledged
-    /// publishers to publish again. Set when too few of them published during the last wait.
+    /// How many more commits the leader completes without then waiting for their publishers to
+    /// publish again. Set when too few publishers made use of the last wait.
     skip: u32,
-    /// The value that `skip` was last set to. It roughly doubles each time that too few publishers
-    /// publish again during a wait.
+    /// The value that `skip` was last set to. It roughly doubles after each wait in which too few
+    /// publishers publish again.
     skipped_last: u32,
     /// When the last group commit (one joint append of the waiting records of all partitions)
     /// started.
@@ -119,13 +118,12 @@ impl Rounds {
         true
     }
 
-    /// Decides, after the leader has waited for acknowledged publishers to publish again, for how
-    /// many commits it skips that wait. `returned` of the `acknowledged` publishers published in
-    /// time.
+    /// Sets `skip` after a wait for publishers has ended. Of the `acknowledged` publishers,
+    /// `returned` published again during the wait.
     fn update_skipping(&mut self, acknowledged: usize, returned: usize) {
         // The wait was worthwhile if at least three quarters of the acknowledged publishers
-        // published again during it. The threshold excludes publishers that send at a fixed rate,
-        // which gain nothing from the wait and reach a ratio of only two thirds.
+        // published again during it. Publishers that send at a fixed rate gain nothing from the
+        // wait. They reach only two thirds, and so stay below this threshold.
         let was_worthwhile = 4 * returned >= 3 * acknowledged;
         self.skipped_last = if was_worthwhile {
             0
@@ -135,8 +133,8 @@ impl Rounds {
         self.skip = self.skipped_last;
     }
 
-    /// After publishes were acknowledged, starts a short wait for their publishers to publish
-    /// again, unless such waits are currently being skipped.
+    /// Starts a short wait for the publishers that were just acknowledged to publish again. Does
+    /// not start one while such waits are being skipped (see `skip`).
     fn await_publishers(&mut self, now: Mono, newly_acknowledged: usize) {
         if newly_acknowledged == 0 {
             return;

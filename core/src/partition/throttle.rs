@@ -23,16 +23,15 @@ const PUBLISHING_MS: u64 = 100;
 /// The number of catch-up bytes in each request that are exempt from the throttle. This much data
 /// delays other traffic no more than an ordinary publish does.
 const FREE_BYTES: usize = 64 << 10;
-/// The maximum credit, which is the number of newly published bytes that may be sent without a
-/// pause. It equals the amount that can be published during one catch-up transfer and its pause, at
-/// the highest rate that a follower can keep up with.
+/// The maximum credit (see `Throttle::credit`), in bytes. It covers what clients can publish during
+/// one catch-up transfer and its pause, at the highest rate that a follower can sustain.
 const CREDIT_BYTES_MAX: usize = (PAUSE_FACTOR + 1) * LOADS_MAX * LOAD_BYTES_MAX;
 
 /// The throttle of one link.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The number of bytes that may be sent without a pause. It grows whenever clients publish to a
-    /// partition in which the follower is catching up, because only the backlog is throttled.
+    /// The number of bytes that may be sent without a pause. Only the backlog is throttled, so each
+    /// publish to a partition that is catching up adds its size to this credit.
     credit: usize,
     /// When the current catch-up transfer started. The next pause is computed from the time since
     /// then.

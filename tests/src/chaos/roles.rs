@@ -49,8 +49,8 @@ impl Way {
 /// Kills of such a broker are counted separately.
 const ROLES: [Role; 3] = [Role::Leader, Role::Controller, Role::Follower];
 
-/// Kills a broker in each of the `ROLES` `times` times with SIGKILL, and then as many times with
-/// SIGTERM.
+/// For each role in `ROLES`, kills a broker in that role `times` times with SIGKILL. Then does the
+/// same with SIGTERM.
 pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
     let mut done: BTreeMap<(Way, Role), usize> = BTreeMap::new();
     let mut moved: BTreeMap<(Way, Role), Vec<Ms>> = BTreeMap::new();
@@ -75,8 +75,9 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
                 .into_iter()
                 .filter(|id| left(&role_of(*id)) && role_of(*id) != Role::LeaderAndController)
                 .collect();
-            // Pick a broker whose role still needs more kills. If there is none, one broker is both
-            // leader and controller. Kill that broker, so that the two roles are reassigned.
+            // Pick a broker whose role still needs more kills. If there is none, the needed role is
+            // held by a broker that is both leader and controller. Kill that broker, so that the
+            // two roles are reassigned.
             let victim = world.pick(&wanted).unwrap_or(leader);
             let role = role_of(victim);
             let key = (way, role);

@@ -26,10 +26,11 @@ pub(crate) enum Happening {
     ControlTick { process: u64 },
     /// The timer of the replica state machine expires.
     ReplicasTick { process: u64 },
-    /// A tick is due for the health monitor and for the state machine that detects whether the
-    /// broker is cut off.
+    /// A tick is due for the health monitor and for `Contact`, which detects whether the broker is
+    /// cut off.
     HealthTick { process: u64 },
-    /// A slow write of election state completes. The write is the first of `actions`.
+    /// A slow write of election state completes. `actions` begins with that write, followed by the
+    /// actions that were waiting for it.
     Persisted {
         process: u64,
         took_ms: u64,

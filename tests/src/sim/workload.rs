@@ -11,7 +11,8 @@ use pubsub_core::partition::{self, Acks, Role};
 use pubsub_core::record::Batch;
 
 impl World {
-    /// Starts the clients. `every` is the range of the interval between actions, in milliseconds.
+    /// Starts the clients. `every` is the minimum and maximum interval between their actions, in
+    /// milliseconds.
     pub fn start_clients(&mut self, every: (u64, u64)) {
         let idle = self.workload_every.replace(every).is_none();
         self.clients.consumers.resize(2, Consumer::default());

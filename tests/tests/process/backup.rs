@@ -147,9 +147,9 @@ struct Source {
     trimmed_at: u64,
 }
 
-/// Starts a cluster, and backs it up into `dir` while records are being published to one topic.
-/// Returns that topic's records, and the log start of another topic whose oldest records were
-/// deleted by retention.
+/// Starts a cluster, and backs it up into `dir` while records are being published to the topic
+/// `busy`. Returns the records of `busy`, and the log start of the topic `trimmed`, whose oldest
+/// records retention has deleted.
 async fn save(dir: &Path) -> Source {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let busy = Topic::create(&cluster, 1, "busy", "rf=3&max_record_bytes=100000").await;

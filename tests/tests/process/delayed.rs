@@ -282,9 +282,9 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
     let records = Content::json(json!({"records": records}).to_string());
     publish_delayed(&topic, 1, "?delay_ms=2000", records, keys.len()).await;
     publish_delayed(&topic, 1, "?delay_ms=2000&partition=1", value("given"), 1).await;
-    // Publish a batch that the client has encoded itself, with a key that hashes to one of the
-    // partitions that are added below. The broker ignores the keys in such a batch when it chooses
-    // the partition, so this record must stay in one of the two original partitions.
+    // Publish a client-encoded batch whose key hashes to one of the partitions that are added
+    // below. The broker does not partition such a batch by key, so the record must stay in one of
+    // the two original partitions.
     let new = (0..)
         .map(|at: u32| format!("new{at}"))
         .find(|key| partition_of_key(key.as_bytes(), 5) >= 2)

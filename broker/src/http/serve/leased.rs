@@ -36,8 +36,8 @@ pub(crate) fn unleased_bytes(response: &Response) -> Option<usize> {
 }
 
 /// Reserves memory for a large response that was built without a reservation. If the memory budget
-/// is exhausted, the response to a read-only request is replaced with 503. The response to any
-/// other request is always sent.
+/// is exhausted, a read-only request gets 503 instead. Other requests always get their response,
+/// even if it exceeds the budget.
 pub(crate) async fn lease_late(
     memory: &Memory,
     connection: &Connection,

@@ -42,8 +42,9 @@ impl PartitionEntry {
     }
 
     /// Returns how many in-sync replicas must compare their logs before a restarted replica may
-    /// become leader. A restarted replica may have lost the end of its log. Comparing this many
-    /// logs ensures that at least one of them holds all committed records (R7).
+    /// become leader (R7). A restarted replica may have lost the end of its log. Every ISR member
+    /// has stored all committed records, so the comparison finds them if at least one compared log
+    /// is intact.
     pub fn logs_to_compare(&self, config: &TopicConfig) -> usize {
         usize::try_from(self.floor(config))
             .unwrap_or(usize::MAX)

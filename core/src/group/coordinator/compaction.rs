@@ -15,7 +15,8 @@ use crate::limits::{GROUP_LOG_SPARE_BYTES, GROUP_RECORD_FRAME_BYTES};
 #[derive(Debug)]
 pub(super) struct LogSize {
     bytes: usize,
-    /// How far the log may grow beyond twice the size of the live state.
+    /// How many bytes the log may grow beyond twice the size of the live state before it is
+    /// compacted. The live state is what a snapshot would contain.
     spare: usize,
     /// The size above which the log is compacted.
     bound: usize,
@@ -41,8 +42,8 @@ impl LogSize {
         self.bytes += size(key, value);
     }
 
-    /// Returns whether the log is so much larger than the live state that writing a snapshot is
-    /// cheap by comparison.
+    /// Returns whether the log should be compacted. It is then so much larger than the live state
+    /// that writing a snapshot is comparatively cheap.
     pub(super) fn is_due(&self) -> bool {
         self.bytes > self.bound
     }
@@ -75,8 +76,8 @@ impl Groups {
     /// Returns the records that restore the coordinator's full state.
     pub(super) fn snapshot(&self, now: Mono) -> Vec<Record> {
         let mut all = vec![records::of_epochs(self.members.epochs)];
-        // Unrecognized records come first, so that a recognized record with the same key overrides
-        // them on replay.
+        // Put the records that this release does not understand first. On replay, any other record
+        // with the same key then overrides them.
         all.extend(
             self.foreign
                 .iter()

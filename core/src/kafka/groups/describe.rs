@@ -209,9 +209,9 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         to.i32(0);
     }
     to.list(all, |to, (name, result)| {
-        // From version 6 on, report a group that uses the consumer protocol as not found. With
-        // earlier versions, describe the group anyway, because older clients have no other request
-        // that can describe it.
+        // From version 6 on, report a group that uses the new consumer protocol (KIP-848) as not
+        // found, so that the client uses `ConsumerGroupDescribe`. With earlier versions, describe
+        // the group anyway, because older clients have no other request for it.
         let result = result.as_ref().map_err(|code| *code).and_then(|described| {
             if v >= 6 && described.has_subscribers() {
                 Err(Code::GroupIdNotFound)

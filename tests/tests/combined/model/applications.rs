@@ -246,8 +246,8 @@ impl Run {
                     in_flight.push(position);
                 }
                 Some(Job::Waiting { .. }) => ensure!(found["state"] == "waiting", "{found}"),
-                // The model considers this job finished. The broker may still list it if its record
-                // was deleted, because the broker may drop such a job only at the next `/take`
+                // The model considers this job finished, so the broker may list it only if its
+                // record was deleted. The broker might not drop such a job until the next `/take`
                 // request.
                 _ => ensure!(
                     position.1 < model.partitions[position.0].start,
@@ -268,8 +268,8 @@ impl Run {
         Ok(())
     }
 
-    /// Redrives the queue's newest dead letter, and then repeats the request for all dead letters
-    /// that are already redriven.
+    /// Redrives the queue's newest dead letter. Then requests a redrive of all dead letters that
+    /// are already redriven, and checks that none is redriven twice.
     pub(super) async fn redrive(&mut self, topic: usize, queue: usize) -> Result<()> {
         let pending = self.check_dead_letters(topic, queue).await?;
         let model = &self.topics[topic];

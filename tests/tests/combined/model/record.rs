@@ -324,9 +324,9 @@ impl Expected {
                 expected.to_string()
             );
         }
-        // Skip the comparison if the model does not know the append time (0). The model learns the
-        // time when it first reads the record, and compaction may already have removed the record
-        // from the replica that served that read.
+        // Skip the comparison if the append time is unknown (0). The model learns that time from
+        // its first read of the record. That read misses the record if compaction has already
+        // removed it from the replica.
         let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
         ensure!(
             is_timely,

@@ -10,8 +10,8 @@ use pubsub_tests::kind::{Call, checkout};
 use pubsub_tests::workload::load::Load;
 use std::time::Instant;
 
-/// Runs the commands of the manual's section "Replace a volume" for a broker. The commands finish
-/// when the broker's new pod is ready.
+/// Runs the commands in the section "Replace a volume" of `docs/operations/kubernetes.md` for a
+/// broker. The commands finish when the broker's new pod is ready.
 async fn replace_volume(release: &Release, id: u32) {
     let page = std::fs::read_to_string(checkout("docs/operations/kubernetes.md")).unwrap();
     let (_, section) = page

@@ -1,17 +1,16 @@
 //! Allows requests from web pages that another broker of this cluster serves. The console needs
-//! this, because it fails over to another broker when the broker that served it is down. To a
-//! browser, each broker is a separate origin. With `pubsub local`, for example, each broker has a
-//! different port on this machine.
+//! this to fail over when the broker that served it is down. To a browser, each broker is a
+//! separate origin. With `pubsub local`, for example, each broker has a different port.
 //!
 //! Such a page may read responses and make changes, like this broker's own page. The page's origin
-//! and the request's host must both be broker addresses from the committed metadata. This is safe
-//! because only someone who runs a broker can put an address into the metadata, and that person
-//! could already do harm without a web page. Addresses from discovery or gossip are not trusted.
+//! and the request's host must both be broker addresses from the committed metadata. Addresses from
+//! discovery or gossip are not trusted. This is safe because only someone who runs a broker can put
+//! an address into the metadata. That person could already do harm without a web page.
 //!
-//! The exemption does not apply in three cases:
-//! - The other broker's address has a path, because other programs then share its origin.
-//! - The request reached this broker under a name other than its own, such as a forwarded port or a
-//!   foreign name.
+//! This module does not allow a request in these cases:
+//! - The other broker's address has a path, so other programs may share its origin.
+//! - The request's host is not this broker's own address, for example because of a forwarded port
+//!   or a foreign host name.
 //! - The origin is this broker's own address. The ordinary same-origin check handles that case,
 //!   based on what the browser reports.
 
