@@ -85,8 +85,8 @@ impl Tasks {
         }
     }
 
-    /// Returns the state that links to other brokers observe during shutdown: when to stop
-    /// accepting appends, which requests still need a response, and when to close.
+    /// Returns the handles through which shutdown controls the links from other brokers. Shutdown
+    /// uses them to stop new appends, to wait for pending responses, and to close the links.
     pub(crate) fn ending(&self) -> Ending {
         Ending {
             closing: self.listeners.clone(),
@@ -240,8 +240,9 @@ impl Tasks {
     }
 }
 
-/// Converts a task's panic into an error, so that the process exits. If a task died while the rest
-/// of the broker kept responding, the broker's partitions would be left without a leader.
+/// Converts a task's panic into an error, so that the process exits. Otherwise the broker would
+/// keep responding without the task, and would appear to be alive. Its partitions would be left
+/// without a working leader.
 async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     // The panic hook has already logged the location and the message.
     let panicked = |_| Err(anyhow::anyhow!("it panicked; the process must exit"));
@@ -253,9 +254,9 @@ async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
 
 /// Starts a watchdog thread that exits the process if shutdown takes longer than `END_MAX`.
 ///
-/// A process supervisor, such as Kubernetes, would eventually kill a hung process too, but possibly
-/// much later. The supervisor's grace period can be long, because it must also cover any time that
-/// the supervisor waits before it sends the stop signal.
+/// A supervisor such as Kubernetes also kills a hung process, but only when its grace period ends.
+/// That can be much later, because the grace period also covers any delay before the stop signal is
+/// sent.
 pub(crate) fn end_at_last() {
     let ending = std::thread::Builder::new()
         .name("pubsub-end".to_owned())

@@ -23,12 +23,12 @@ use std::sync::Arc;
 pub const EXCHANGE_MS: u64 = 1_000;
 /// A report older than this is ignored, because its broker is down or unreachable.
 const REPORT_AGE_MS_MAX: u64 = 5 * EXCHANGE_MS;
-/// The longest period whose usage is debited at once. If two reports from a broker are further
-/// apart, the bytes used between them are scaled down to this period. Otherwise a tenant that
-/// stayed within its rate while reports were lost would be charged for the whole gap at once, and
-/// be throttled.
+/// The maximum period of another broker's usage that one report can charge to a tenant, in
+/// milliseconds. If two reports are further apart, the bytes used between them are scaled down to
+/// this period. Otherwise lost reports would lead to one large charge, which could throttle a
+/// tenant that had stayed within its rate.
 const DEBITED_MS_MAX: u64 = limiter::CLUSTER_CREDIT_MS - EXCHANGE_MS;
-/// Reported rates are averaged over this many measurements.
+/// The number of recent measurements over which a tenant's reported bytes per second are averaged.
 const SAMPLES_MAX: usize = 5;
 
 /// One of a tenant's limits.
@@ -45,7 +45,7 @@ pub enum Quota {
     Connections,
 }
 
-/// A direction in which bytes per second are limited.
+/// The kind of traffic that a bytes-per-second quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rate {
     /// Bytes that clients publish.
@@ -137,13 +137,13 @@ pub struct Exceeded {
     pub quota: Quota,
     /// The configured limit of the quota that was reached.
     pub limit: u64,
-    /// For a rate quota, the time until a request is admitted again if there is no further usage.
-    /// Otherwise 0.
+    /// For a rate quota, the milliseconds until the tenant's requests are admitted again, assuming
+    /// no further usage. 0 for other quotas.
     pub wait_ms: u64,
 }
 
-/// One broker's view of tenants' usage. A name that does not belong to a tenant has no limits and
-/// is not counted.
+/// One broker's view of tenants' usage. If a method is given an unknown tenant name, it applies no
+/// limits and counts nothing.
 #[derive(Debug, Default)]
 pub struct Ledger {
     tenants: Arc<Tenants>,
@@ -166,8 +166,8 @@ struct Account {
 }
 
 impl Ledger {
-    /// Applies the tenants and quotas from a new image. A tenant that has exceeded its rate keeps
-    /// its debt of excess bytes, and repays that debt at the new rate.
+    /// Applies the tenants and quotas from a new image. A tenant's debt (the bytes that it used in
+    /// excess of its rate) is kept, and is repaid at the new rate.
     pub fn configure(&mut self, now: Mono, tenants: &Arc<Tenants>) {
         if Arc::ptr_eq(&self.tenants, tenants) {
             return;

@@ -75,13 +75,15 @@ pub(crate) struct ControlHandle {
 }
 
 impl ControlHandle {
-    /// Makes this broker continue as the only voter, without the `lost` voters, whose volumes are
-    /// permanently gone.
+    /// Recovers the cluster by making this broker its only voter. `lost` lists the voters whose
+    /// volumes are permanently gone.
     ///
     /// # Errors
-    /// Returns [`Refusal::Conflict`] if the cluster still has a controller, or if a majority of the
-    /// voters is not lost. Also returns it if this broker has no cluster metadata, or if a voter in
-    /// `lost` is running with its volume intact.
+    /// Returns [`Refusal::Conflict`] in these cases:
+    /// - The cluster still has a controller.
+    /// - The remaining voters still form a majority.
+    /// - This broker has no cluster metadata.
+    /// - A voter in `lost` is running with its volume intact.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
@@ -376,8 +378,9 @@ impl ControlTask {
                 lasts_ms,
             } => {
                 let [wait, lasts] = [wait_ms, lasts_ms].map(Duration::from_millis);
-                // Sending fails during startup and shutdown, when no task receives pause requests.
-                // That is harmless, because the controller tolerates lost pause requests.
+                // Sending fails during startup and shutdown, when no task handles the controller's
+                // requests to pause publishing before a leader change. That is harmless, because
+                // the controller tolerates the loss of such requests.
                 let _ = self.pauses.send(PauseRequest { pause, wait, lasts });
             }
             Action::Stopped => {

@@ -53,12 +53,12 @@ impl Broker {
         }
     }
 
-    /// Checks that this broker's replicas have been in sync at least once since startup. A rolling
-    /// update must not stop the next broker before then. Once the check has passed, the broker
-    /// stays ready even if it falls behind later.
+    /// Checks that this broker's replicas have caught up since startup, so that a rolling update
+    /// may stop the next broker. The check also passes if the replicas have made no progress for a
+    /// while. Once it has passed, falling behind again does not make the broker unready.
     ///
-    /// The check ignores replicas that cannot catch up because the disk is full. Otherwise a
-    /// cluster with full disks could not be restarted.
+    /// While the disk is full, the check ignores replicas that cannot grow, and its result is not
+    /// final. Otherwise a cluster with full disks could not be restarted.
     fn caught_up(&self) -> Result<(), String> {
         let mut state = self
             .inner

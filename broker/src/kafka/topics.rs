@@ -196,8 +196,7 @@ async fn create(
     created?.ok_or_else(already)
 }
 
-/// Deletes a topic. If `topic` specifies an id, this function also stores the topic's name in
-/// `topic`.
+/// Deletes a topic. If `topic` identifies it by id, also sets `topic.name`.
 async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result<(), Refused> {
     if topic.name.is_some() == topic.id.is_some() {
         return Err((
@@ -215,8 +214,8 @@ async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result
         _ => refused(&error),
     };
     if let Some(id) = topic.id {
-        // If the lookup by id fails, replace the error's message, because the message could reveal
-        // the topic's name to a caller that may not see the topic.
+        // If the lookup by id fails, replace the error's message. The original could reveal the
+        // topic's name to an unauthorized caller.
         let found = service.topic_to_describe_by_id(cx, id).map_err(|error| {
             (
                 refused(error).0,

@@ -21,8 +21,8 @@ use std::time::Duration;
 /// brokers. Each of these two steps can delay startup by this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The inputs of the check for brokers that run an outdated release. They are limited to what this
-/// broker knows about its cluster before it opens its volume.
+/// Checks at startup whether other brokers run an outdated release. The check runs before this
+/// broker opens its volume, and the fields hold what is known about the cluster at that time.
 pub(crate) struct UpgradeCheck<'a> {
     pub(crate) me: BrokerId,
     pub(crate) peers: &'a PeerClient,

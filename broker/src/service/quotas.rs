@@ -24,9 +24,9 @@ use tokio::time::Instant;
 /// Maximum `Retry-After` of a read, in milliseconds. It is short enough that a group member does
 /// not lose its session while it waits.
 const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
-/// Limits the size of a read response to the per-second read quota divided by this number. Without
-/// this limit, a single large response could exceed the quota by so much that the next read would
-/// be throttled for a long time.
+/// The size of one read response is limited to the tenant's per-second read quota divided by this
+/// number. Otherwise one large response could far exceed the quota, and the next read would be
+/// throttled for a long time.
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
@@ -173,8 +173,8 @@ impl Service {
         }))
     }
 
-    /// Like [`Service::with_accounts`], but also passes `act` the tenant that is charged for the
-    /// caller's requests. Returns `None` if the cluster has no tenants.
+    /// Like [`Service::with_accounts`], but `act` also receives the `Payer`, which determines the
+    /// tenant to charge for the caller's requests. Returns `None` if the cluster has no tenants.
     fn with_payer<T>(
         &self,
         cx: &Context,
@@ -215,8 +215,8 @@ impl Service {
         admitted.unwrap_or(Ok(()))
     }
 
-    /// Checks a write against the storage quota only. It is for callers such as Kafka producers,
-    /// which are throttled rather than rejected when they exceed their rate quota.
+    /// Checks a write against the storage quota, but not the rate quota. This suits Kafka
+    /// producers, which are throttled instead of rejected when they exceed their rate quota.
     ///
     /// # Errors
     /// 507 if the storage quota is exceeded.

@@ -22,7 +22,8 @@ use tokio::time::Instant;
 
 /// How long a request waits for this broker to receive the cluster metadata that the request needs.
 const IMAGE_WAIT: Duration = Duration::from_millis(1_000);
-/// Upper bound on the time to create a dead-letter topic in a healthy cluster.
+/// The longest that a read waits for a dead-letter topic to be created. A healthy cluster needs
+/// less time.
 const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
 
 /// A topic's metadata from the newest image.
@@ -164,8 +165,8 @@ impl Service {
             .image_where(Instant::now() + IMAGE_WAIT, knows_id)
             .await;
 
-        // Check that the id belongs to the topic `name`. Grants were checked only for the name, and
-        // any client can claim that its request was forwarded and supply the id of another topic.
+        // Check that `id` belongs to the topic `name`, because grants were checked only for the
+        // name. Any client can mark its request as forwarded and supply the id of another topic.
         let topic = image
             .and_then(|image| Topic::of(&image, id))
             .filter(|topic| topic.name.as_str() == name);
@@ -278,9 +279,9 @@ impl Service {
     }
 }
 
-/// Topic lookups that use only this broker's image, for clients that refresh their metadata and
-/// retry. Each lookup checks the grant first, so that a caller cannot discover whether a topic
-/// exists without a grant for it.
+/// Topic lookups that use only this broker's image, which may be stale. They are for clients that
+/// refresh their metadata and retry. Each lookup checks authorization first, so that an
+/// unauthorized caller cannot discover whether a topic exists.
 impl Service {
     pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         cx.may_consume(name, None)?;
@@ -338,8 +339,8 @@ pub(crate) struct TopicPermissions {
     pub(crate) manage: bool,
 }
 
-/// Permission queries whose results are reported to the caller. They do not replace an operation's
-/// own check, and do not log denials.
+/// Methods that report a caller's permissions, for inclusion in responses. They do not replace an
+/// operation's own authorization check, and do not log denials.
 impl Context {
     pub(crate) fn topic_permissions(&self, name: &str) -> TopicPermissions {
         let holds = |action| self.principal.holds(action, What::Topic(name));

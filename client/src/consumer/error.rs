@@ -30,8 +30,8 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
-    /// Returns whether a broker rejected the request. Requests for other partitions may still
-    /// succeed.
+    /// Returns whether a broker rejected the request. After such a rejection, the consumer's
+    /// requests for other partitions may still succeed.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Busy | Self::Fenced { .. } => true,

@@ -1,9 +1,9 @@
 //! The metadata image, which holds everything that the cluster has agreed on, and the operations
 //! that change it.
 //!
-//! An operation contains the resulting values instead of the request that led to them, so applying
-//! an operation is plain assignment. Different software versions therefore compute the same image
-//! from the same operations. Images form a single hash chain (invariant M1).
+//! An operation holds the new values, not the request that led to them. Applying it only assigns
+//! those values, so different releases compute the same image from the same operations. Images form
+//! a single hash chain (invariant M1).
 
 mod balancing;
 mod broker;
@@ -32,8 +32,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The SHA-256 of the previous image's hash, this image's position, and the operations that
-/// produced it.
+/// An image's SHA-256 hash. It covers the previous image's hash, this image's epoch and version,
+/// and the operations that produced this image.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -122,8 +122,8 @@ fn is_empty(grants: &GrantSpecs) -> bool {
     grants.is_empty()
 }
 
-/// One change to an image. An operation contains the resulting values instead of the request that
-/// led to them, so applying it is plain assignment.
+/// One change to an image. An operation holds the new values, not the request that led to them.
+/// Applying it only assigns those values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
@@ -131,7 +131,7 @@ pub enum Op {
     SetBroker { id: BrokerId, entry: BrokerEntry },
     /// Removes a broker's entry.
     RemoveBroker { id: BrokerId },
-    /// Replaces the state of the rebalance.
+    /// Replaces the state of the current or last rebalance of replicas among the brokers.
     SetBalancing { balancing: Balancing },
     /// Replaces one partition's entry.
     SetPartition {
@@ -236,8 +236,8 @@ impl Image {
         }
     }
 
-    /// Returns the image that results from `ops`, with the position `at`. This is cheap, because
-    /// unchanged topics are shared.
+    /// Applies `ops` to a copy of this image, and gives the copy the epoch and version `at`. This
+    /// is cheap, because unchanged topics are shared.
     ///
     /// # Errors
     /// Fails if an operation refers to something that does not exist, or adds something that
@@ -253,8 +253,8 @@ impl Image {
         Ok(next)
     }
 
-    /// Returns a copy of this image with the position `at`. The copy omits the tombstones of topics
-    /// that were deleted in image version `up_to` or earlier.
+    /// Returns a copy of this image, with the epoch and version `at`. The copy omits the tombstones
+    /// of topics that were deleted in version `up_to` or earlier.
     pub(crate) fn without_tombstones(&self, up_to: u64, at: At) -> Self {
         let mut next = Self { at, ..self.clone() };
         next.tombstones.retain(|_, version| *version > up_to);
@@ -278,9 +278,9 @@ impl Image {
             ..self.clone()
         };
         if let Some(entry) = next.brokers.get_mut(&voter.id) {
-            // Let this broker vote again even if its volume was restored from an older copy. The
-            // volume may have lost the record of some votes, but those votes were for earlier
-            // epochs than the new one.
+            // Let this broker vote again even if its volume was restored from an older copy. Such a
+            // volume may have forgotten some of its votes. That is harmless here, because those
+            // votes were all for epochs before the new one.
             entry.rolled_back = false;
         }
         for (partition, _, _) in self.partitions() {
@@ -500,8 +500,8 @@ impl Image {
     }
 }
 
-/// Computes an image's hash from the previous image's hash, the new position and the change. This
-/// links the images into a hash chain (M1).
+/// Computes an image's hash from the previous image's hash, the new epoch and version (`at`), and
+/// the change. This links the images into a hash chain (M1).
 fn chain(before: ImageHash, at: At, change: &[u8]) -> ImageHash {
     let mut sum = Sha256::new();
     sum.update(before.0);

@@ -1,10 +1,11 @@
 //! The coordinator's side of Kafka producer transactions.
 //!
 //! A transactional id has the same coordinator as a group of that name. The coordinator gives each
-//! transaction a number. A partition or a group accepts the first write of a transaction only if it
-//! carries that number, and remembers the number of the last transaction that ended. As a result, a
-//! delayed write cannot reopen a transaction that has ended. Likewise, a duplicate commit or abort
-//! marker cannot end the following transaction.
+//! transaction a number. A partition or group accepts a transaction's first write only if the write
+//! carries that number.
+//!
+//! Each partition and group also remembers the number of the last transaction that ended. A delayed
+//! write therefore cannot reopen that transaction, and a duplicate marker cannot end the next one.
 
 pub(super) mod entry;
 
@@ -15,15 +16,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum transaction timeout, in milliseconds. Kafka has the same limit.
 pub const TIMEOUT_MS_MAX: u64 = 15 * 60_000;
-/// The time after which a transactional id without a transaction expires, in milliseconds. Kafka
-/// uses the same time.
+/// How long a transactional id may stay unused before it expires, in milliseconds. An id with an
+/// unfinished transaction does not expire. Kafka uses the same duration.
 pub const ID_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
 /// How long a request waits for a transaction's commit or abort markers to be written, in
 /// milliseconds.
 pub const WAIT_MS: u64 = 2_000;
 /// The maximum number of transactional ids in one partition of the internal topic `__groups`.
 pub const IDS_MAX: usize = 20_000;
-/// The maximum number of transactional ids of one tenant in one partition of the internal topic.
+/// The maximum number of transactional ids that one tenant may have in one partition of `__groups`.
 /// This prevents one tenant from using up all of `IDS_MAX`.
 pub const TENANT_IDS_MAX: usize = IDS_MAX / 10;
 /// The maximum number of partitions in one transaction.
@@ -157,9 +158,10 @@ pub enum TransactionError {
     /// The previous transaction's markers are not written yet. The client should retry.
     #[error("the previous transaction is still being completed")]
     Concurrent,
-    /// The request does not match the transaction's state. Either no transaction is open, a
-    /// partition or group was not added to the transaction, or the request would commit an aborted
-    /// transaction or abort a committed one.
+    /// The request does not match the transaction's state, for one of these reasons:
+    /// - No transaction is open.
+    /// - A partition or group was not added to the transaction.
+    /// - The request would commit an aborted transaction, or abort a committed one.
     #[error("the request does not belong to an open transaction")]
     InvalidState,
     /// The requested transaction timeout is 0, or is greater than [`TIMEOUT_MS_MAX`].

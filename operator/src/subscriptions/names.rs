@@ -42,9 +42,9 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
-        // Reuse the group from the status only if the topic is in the object's own namespace. The
-        // group in the status may lack this tenant's current prefix. If the topic belongs to
-        // another team, such a group could be one of that team's groups.
+        // Reuse the status's group only if the topic is in this object's namespace. That group may
+        // lack the tenant's current prefix. If the topic belonged to another team, the name could
+        // therefore refer to one of that team's groups.
         (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
             .then_some(group)
     });
@@ -78,17 +78,15 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
 impl Known {
     /// Indexes the brokers' topics by the `Topic` objects that own them.
     ///
-    /// Each topic stores the name of its owner. The stored owner is ignored if the topic belongs to
-    /// a different tenant than the owner's namespace. Otherwise a tenant could name another team's
-    /// object as the owner of one of its own topics, and so receive that team's dead letters.
+    /// Each topic stores the name of its owner. That name is ignored if the topic and the owner's
+    /// namespace belong to different tenants. Otherwise a tenant could make its own topic pass for
+    /// another team's topic, and so receive that team's dead letters.
     ///
-    /// Several topics can name the same object as their owner, because a topic may still name an
-    /// earlier object of the same name. The index then chooses one topic by these criteria, in
-    /// order:
-    /// 1. The topic has the prefix of the object's own tenant, so no other tenant could have set
-    ///    its owner.
-    /// 2. The topic does not belong to a tenant that was created through the API.
-    /// 3. The topic's stored owner was created most recently.
+    /// Several topics can name the same owner, for example after an object was deleted and
+    /// recreated. The index then prefers, in this order:
+    /// 1. A topic with the prefix of the object's tenant. No other tenant could have set its owner.
+    /// 2. A topic that does not belong to a tenant created through the API.
+    /// 3. The topic whose stored owner was created most recently.
     pub(super) fn new(
         tenancy: Arc<Tenancy>,
         topics: Vec<TopicDescription>,
@@ -125,8 +123,8 @@ impl Known {
         }
     }
 
-    /// Returns the topic on the brokers that is owned by a `Topic` object. That object is called
-    /// `name`, and is in the same namespace as the Subscription `object`.
+    /// Finds the `Topic` object called `name` in the namespace of `object`, and returns the topic
+    /// that it owns on the brokers.
     pub(super) fn own_topic(
         &self,
         object: &Subscription,
@@ -339,9 +337,9 @@ mod tests {
 
     #[test]
     fn of_several_topics_that_name_one_object_the_current_one_counts() {
-        // Each case has a namespace and two topics that both name the same `Topic` object as their
-        // owner. The number is the creation time of the stored owner, in seconds. The first topic
-        // of each pair must be chosen.
+        // Each case has a namespace and two topics. Both topics name the same `Topic` object as
+        // their owner. The number beside each topic is its owner's recorded creation time, in
+        // seconds. The first topic must be chosen.
         for (namespace, topics) in [
             ("n", [("n.new", 2), ("n.old", 1)]),
             ("n", [("n.orders", 1), ("removed.trap", 2)]),

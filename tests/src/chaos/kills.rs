@@ -78,7 +78,7 @@ pub(super) async fn all(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Kills all brokers at once and starts them again at once.
+/// Kills all brokers together, and restarts them immediately.
 pub(super) async fn kill_all(world: &World, what: &str) -> anyhow::Result<()> {
     world.fault(what, Some("kill -9 all"));
     world

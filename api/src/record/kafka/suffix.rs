@@ -7,7 +7,7 @@ use crate::record::{Batch, BatchError, frame_end, u32_at};
 use bytes::BytesMut;
 use std::ops::Range;
 
-/// The position of the last record's offset delta in a Kafka batch header.
+/// The byte range of the `lastOffsetDelta` field in a Kafka batch header.
 const LAST_OFFSET_DELTA: Range<usize> = 23..27;
 
 impl Batch {
@@ -99,8 +99,8 @@ fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), B
     Ok((count, kept))
 }
 
-/// Removes one Kafka record from the front of `rest`. Returns the record's bytes before its offset
-/// delta (without the length prefix), the offset delta, and the record's bytes after the delta.
+/// Removes one Kafka record from the front of `rest`, and splits it at its offset delta. Returns
+/// the bytes before the delta (without the length prefix), the delta, and the bytes after it.
 fn around_delta<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], i64, &'a [u8])> {
     let record = take_bytes(rest)??;
     let mut after = record.get(1..)?;

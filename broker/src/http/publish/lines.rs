@@ -22,8 +22,8 @@ pub(crate) struct Lines<'a> {
     end: u8,
     /// The total number of records.
     pub(crate) count: usize,
-    /// Whether any record has a `kafka` field. That field holds the Kafka-specific details of a
-    /// record that is copied from one that a Kafka client published.
+    /// Whether any record has a `kafka` field. A copy of a record from a Kafka producer uses that
+    /// field for its Kafka-specific details.
     pub(crate) has_kafka_form: bool,
 }
 

@@ -90,9 +90,9 @@ async fn topic_command(
         }
     };
 
-    // The commands `AlterTopic` and `DeleteTopic` include their own check of the topic's owner, so
-    // their arms return early. All other commands are wrapped in `Command::ForOwner` below, if the
-    // request names an owner.
+    // If the request names the topic's owner, the command must check that owner. `AlterTopic` and
+    // `DeleteTopic` do so themselves, so their arms return early. All other commands are wrapped in
+    // `Command::ForOwner` below.
     let wanted = match change {
         TopicChange::Create {
             request,

@@ -1,6 +1,8 @@
-//! Rewrites, which are the only way to change batches in segments. A rewrite writes a new copy of a
-//! range of a log, and then replaces the range's extents in the catalog. An extent is a range of
-//! consecutive batches of one replica in one segment.
+//! Rewrites batches that are stored in segments. There is no other way to change such batches.
+//!
+//! The catalog lists a log as extents, each of which is a run of consecutive batches in one
+//! segment. A rewrite writes a new copy of part of the log, and then replaces that part's extents
+//! in the catalog.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -59,7 +61,7 @@ impl Rewrite {
 impl Rewriter {
     /// Writes the batches of `rewrites` to segments and syncs them. Returns how much space the
     /// batches use in each segment. The caller must record that usage in the catalog, even if it
-    /// does not install the rewrites.
+    /// then discards the rewrites.
     pub(super) fn write(&mut self, rewrites: &mut [Rewrite]) -> Result<Vec<Usage>, StoreError> {
         let mut topics = BTreeMap::new();
         for rewrite in rewrites.iter().filter(|rewrite| !rewrite.rows.is_empty()) {

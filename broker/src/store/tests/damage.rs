@@ -197,8 +197,8 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
         .filter(|(_, answer)| answer.is_some())
     {
         // The `Kept` queries compute how much retention would delete. If the catalog has reverted
-        // to an older state, they may return too little until the store detects the corruption.
-        // Accept that, provided that the store did stop with an error.
+        // to an older state, their results may be too low until the store detects the corruption.
+        // Accept such a result only if closing the store returned an error.
         if question.starts_with("Kept") && closed.is_err() && *answer < expected.answers[question] {
             continue;
         }

@@ -5,21 +5,19 @@ use super::layout::{Layout, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// If the amounts of data on two brokers differ by at most this many bytes, no replicas are moved
-/// to reduce the difference.
+/// The largest difference between two brokers' stored bytes that is ignored when balancing.
 const BYTES_IGNORED: u64 = 64 << 20;
-/// The minimum size, in bytes, of a replica that is exchanged for a smaller replica to balance the
-/// amount of data on two brokers.
+/// Replicas smaller than this many bytes are not moved off a broker to reduce its stored bytes.
 const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
-/// The maximum number of broker pairs that one plan searches for exchanges. Each search visits
-/// every partition.
+/// The maximum number of broker pairs that one rebalance plan searches for replicas to exchange.
+/// Each search visits every partition.
 const SEARCHES_MAX: usize = 1_000;
 
-/// Gives more leaderships to a broker that has too few, by moving leader replicas from other
-/// brokers to it. Returns whether anything changed.
+/// Gives more leaderships to a broker that has too few, by moving leader replicas to it. Returns
+/// whether anything changed.
 ///
-/// Moving replicas is necessary if the broker already leads every partition that it can lead with
-/// its current replicas. That can happen when topics have different replication factors.
+/// Changing leaders is not always enough, because a broker can lead only the partitions for which
+/// it has a replica. It may have too few of those when topics have different replication factors.
 pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     let leads = |layout: &Layout, broker| layout.total(Role::Leader, broker);
     let mut brokers: Vec<_> = (0..layout.brokers()).collect();
@@ -134,9 +132,9 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
         let Some(gap) = gap(layout, (from, to), mean) else {
             break;
         };
-        // Compute the allowed size range of the replica that is received in exchange. It must be
-        // small enough (`most`) that the exchange is worth the copying. It must be large enough
-        // (`least`) that the exchange does not just reverse the imbalance between the two brokers.
+        // Compute the size range for the replica that `from` receives in exchange. Above `most`,
+        // the exchange would gain too little to justify the copying. Below `least`, it would only
+        // reverse the imbalance between the two brokers.
         let least = bytes.saturating_sub(gap - gap / 4);
         let most = bytes - bytes / 4;
         if bytes < BYTES_EXCHANGED_MIN
@@ -166,12 +164,12 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
     layout.bytes[from] < before
 }
 
-/// A replica that is a candidate for an exchange between two brokers: its class, its size in bytes,
-/// and its partition's index.
+/// A replica that two brokers could exchange: its class, its size in bytes, and its partition's
+/// index.
 ///
-/// Only replicas of the same class are exchanged, so that no topic becomes less balanced. The class
-/// is the replica's topic. A replica whose move does not unbalance its topic is also a candidate in
-/// the class `None`.
+/// Only replicas of the same class are exchanged, so that no topic becomes less balanced. Each
+/// replica is listed with its topic as its class. If moving the replica would not unbalance its
+/// topic, it is listed a second time, with the class `None`.
 type Offer = (Option<usize>, u64, usize);
 
 fn offers(layout: &Layout, pair: (usize, usize)) -> Vec<Offer> {

@@ -29,16 +29,15 @@ struct Call {
     /// be written.
     until: Mono,
     operation: Operation,
-    /// The response to send once the markers are written. `None` if the request must be applied
-    /// again at that point.
+    /// The response to send once the transaction's markers are written. `None` if the request could
+    /// not be applied yet, and must be retried after the markers are written.
     outcome: Option<Outcome>,
 }
 
 impl Call {
-    /// Responds to the request although the transaction's commit or abort markers have not been
-    /// written yet. If `outcome` already holds the response, it is sent once the log records of
-    /// `next` are committed. Otherwise the response is a `Concurrent` error, and the client must
-    /// retry.
+    /// Responds to the request without waiting any longer for the transaction's markers. If
+    /// `outcome` is set, it is sent once the log records in `next` are committed. Otherwise the
+    /// response is a `Concurrent` error, and the client must retry.
     fn stop_waiting(self, next: &mut Round) {
         let outcome = self.outcome.ok_or(TransactionError::Concurrent);
         next.reply_idempotent(self.ticket, reply(outcome));
@@ -52,8 +51,8 @@ pub(super) struct Transactions {
     /// The transactional ids whose transaction is still open, or is waiting for its commit or abort
     /// markers to be written.
     incomplete: BTreeSet<TransactionalId>,
-    /// The transactional ids whose entries must be written in the next round (the coordinator's
-    /// next batch of log records).
+    /// The transactional ids whose entries must be written in the coordinator's next batch of log
+    /// records.
     changed: BTreeSet<TransactionalId>,
     /// The ids whose transaction completed since the last tick. Their entries are not written until
     /// the next tick. If a busy producer starts its next transaction before then, one write covers
@@ -121,8 +120,9 @@ impl Transactions {
         }
     }
 
-    /// Returns whether the operation adds a partition that is not in this broker's image yet. When
-    /// the transaction's markers are written, such a partition would be mistaken for a deleted one.
+    /// Returns whether the operation adds a partition that this broker's image does not contain
+    /// yet. Such an operation must be rejected, because the partition would be mistaken for a
+    /// deleted one when the transaction's markers are written.
     fn is_ahead_of_image(&self, operation: &Operation) -> bool {
         let Operation::Add(_, added) = operation else {
             return false;
@@ -185,8 +185,8 @@ impl Transactions {
         of_tenant.count() >= TENANT_IDS_MAX
     }
 
-    /// Runs `change` on the entry of the transactional id `id`, if that entry exists. A changed
-    /// entry is written to the log in the next round (the coordinator's next batch of log records).
+    /// Runs `change` on the entry of the transactional id `id`, if the entry exists. A changed
+    /// entry is written in the coordinator's next batch of log records.
     fn update<T>(
         &mut self,
         id: &TransactionalId,
@@ -245,8 +245,8 @@ impl Transactions {
                     continue;
                 }
             };
-            // Respond immediately, without waiting for another commit. The decision is already
-            // committed to the log, because markers are written only after that.
+            // Respond immediately, without waiting for another write to the coordinator's log. The
+            // decision to commit or abort was durable before any marker was written.
             actions.push(Action::Reply {
                 ticket: call.ticket,
                 result: reply(Ok(outcome)),

@@ -1,7 +1,9 @@
-//! A group in which one of the members computes the assignment, as in Kafka's classic protocol.
+//! A group in which one member, the group leader, computes the assignment, as in Kafka's classic
+//! protocol.
 //!
-//! Every change starts a rebalance, in which all members rejoin. The group leader then receives the
-//! metadata of every member, and returns an assignment (a share) for each member.
+//! A change to the members or their subscriptions starts a rebalance, in which all members rejoin.
+//! The leader then receives the metadata of every member, and returns each member's assignment (its
+//! `Share`).
 //!
 //! No request blocks in this module. A member that must wait for other members polls repeatedly,
 //! which also renews its session. Timeouts are checked when the next request arrives.
@@ -46,8 +48,7 @@ pub(in crate::group) struct Member {
     /// Whether the member has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
-    /// Whether the rebalance that the member joined has completed, but the member has not received
-    /// its join response yet.
+    /// Whether the member has yet to receive the join response for a rebalance that has completed.
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
@@ -116,8 +117,8 @@ impl Group {
         self.is_empty() && self.logged.is_none()
     }
 
-    /// Gives every member a fresh session, and repeats a rebalance that the previous coordinator
-    /// had not finished.
+    /// Resumes the group on a new coordinator. Gives every member a fresh session, and restarts any
+    /// unfinished rebalance.
     pub(in crate::group) fn begin(&mut self, now: Mono) {
         for member in self.members.values_mut() {
             member.session = Session::inherited(now, member.session_ms);
@@ -203,21 +204,20 @@ impl Group {
     fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
         let is_stable = self.header.state == State::Stable;
         if before.profile.id != after.profile.id {
-            // A static member was restarted and has a new member id. If the group is not stable, a
-            // rebalance is needed, because the leader may be computing an assignment for the old
-            // id.
+            // A static member has restarted with a new member id. If the group is not stable, its
+            // leader may be computing an assignment for the old id, so a new rebalance is needed.
             return is_stable && after.input(&self.header.protocol).is_some();
         }
-        // When the leader of a stable group rejoins, it is requesting a new assignment, so a
-        // rebalance is needed. In all other cases, a member with unchanged protocols may only be
-        // retrying after a lost response.
+        // The leader of a stable group rejoins to request a new assignment, so a rebalance is
+        // needed. Any other rejoin with unchanged protocols needs none, because it may just be a
+        // retry after a lost response.
         let is_leader = self.header.leader == Some(split(&after.profile.id).0);
         before.protocols == after.protocols && !(is_stable && is_leader)
     }
 
-    /// Returns the outcome of a member's join. Even if the next rebalance has already begun, the
-    /// member first receives the generation that it joined. The member needs its assignment from
-    /// that generation, because the assignment may revoke some of its partitions.
+    /// Returns the outcome of a member's join. The member receives the generation that it joined,
+    /// even if the next rebalance has already begun. It needs that generation's assignment, which
+    /// may revoke some of its partitions.
     pub(in crate::group) fn await_join(
         &mut self,
         now: Mono,

@@ -60,8 +60,8 @@ impl Topic {
 }
 
 proptest! {
-    /// Several brokers run redrives concurrently. Each broker can stop at any point, and can
-    /// continue a redrive step that another broker has already finished. Every job must still be
+    /// Several brokers run redrives concurrently. A broker can fail at any point. It can also keep
+    /// publishing dead letters that another broker has already redriven. Every job must still be
     /// copied exactly once.
     #[test]
     fn every_job_is_copied_once_however_brokers_interleave_and_fail(

@@ -33,7 +33,8 @@ pub struct Settings {
     /// acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filter: Vec<Condition>,
-    /// Whether the group receives only its own dead letters, or also those of other groups.
+    /// When the topic holds dead letters, whether the group receives only those of its own failed
+    /// jobs, or also those of other groups.
     #[serde(skip_serializing_if = "DeadLetterMode::is_own")]
     pub dead_letters: DeadLetterMode,
     /// The name of the topic that these settings apply to. If the topic is deleted and a new topic
@@ -80,7 +81,8 @@ pub struct SettingsChange {
     /// The acknowledgement timeout, in milliseconds.
     pub ack_wait_ms: Option<u64>,
     pub dead_letter_topic: Option<DeadLetters>,
-    /// The principal that sets `dead_letter_topic`.
+    /// The principal that requested the change of `dead_letter_topic`. Writes to that topic are
+    /// authorized with this principal's grants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_principal: Option<Identity>,
     /// Whether records with the same key are processed in order.
@@ -89,7 +91,8 @@ pub struct SettingsChange {
     pub begin: Option<Begin>,
     /// The conditions that a record must match to be delivered.
     pub filter: Option<Vec<Condition>>,
-    /// Whether the group receives only its own dead letters, or also those of other groups.
+    /// When the topic holds dead letters, whether the group receives only those of its own failed
+    /// jobs, or also those of other groups.
     pub dead_letters: Option<DeadLetterMode>,
     /// Whether the delivery of jobs is paused.
     pub paused: Option<bool>,

@@ -20,8 +20,8 @@ enum Step {
     Wipe(u32),
     Fence(u32),
     Unfence(u32),
-    /// Deletes the oldest records on the given broker, and keeps the given number of records below
-    /// the high watermark. The new log start is often inside a batch.
+    /// `Trim(broker, kept)` advances the broker's log start to `kept` records below the high
+    /// watermark. The new log start is often inside a batch.
     Trim(u32, u64),
     Confirm(u32),
     Wait(u64),
@@ -57,7 +57,8 @@ struct Run {
     world: World,
     acked: Vec<(u64, u64)>,
     wipes: u32,
-    /// Leadership confirmations that were requested: the broker, its process and the ticket.
+    /// The requests to confirm a broker's leadership. Each has the broker's id, the run id of its
+    /// process, and the `Ticket` number that identifies the request.
     confirms: Vec<(u32, RunId, u64)>,
 }
 

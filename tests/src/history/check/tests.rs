@@ -302,8 +302,9 @@ fn a_right_group_passes() {
         standing(18, 4),
         standing(30, 4),
     ];
-    // Offset 4 may be reported while its commit is in flight, as in `standings`. Reporting it
-    // before that commit began, as in `early`, is a violation.
+    // The commit of offset 4 begins at time 20. A query that overlaps the commit may already return
+    // 4, as the query at time 18 does. A query that ends before the commit begins, like the one at
+    // time 10, must not.
     let mut early = standings.clone();
     early.push(standing(10, 4));
     assert_right(&grouped(commits.clone(), standings), &drained(4));

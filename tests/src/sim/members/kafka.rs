@@ -45,7 +45,8 @@ struct Sent {
     /// How long the simulator delays the calls to the group coordinator that this request causes,
     /// in milliseconds.
     delay_ms: u64,
-    /// The committed offsets that had been reported to any consumer before this request was sent.
+    /// The highest committed offset of each partition that any consumer had received when this
+    /// request was sent. The coordinator must not return a lower one.
     told: BTreeMap<TopicPartition, i64>,
     /// The committed offsets that the coordinator returned while this request was handled. A real
     /// client would get these offsets with an `OffsetFetch` request. The simulated consumer sends
@@ -169,9 +170,9 @@ impl World {
         let member = &mut self.members.list[which];
         let client = member.client();
         // A cooperative consumer keeps reading its partitions while it rejoins. That is safe only
-        // if the broker already knows the consumer, because otherwise the broker cannot prevent
-        // those partitions from being reassigned. A consumer that the broker may not know therefore
-        // releases all of its partitions first, as an eager consumer does.
+        // if the broker remembers the consumer's last join, and so can keep those partitions from
+        // being reassigned. If the broker may not remember it, release all partitions first, as an
+        // eager consumer does.
         let is_known = client
             .joined
             .is_some_and(|(at, since)| at == process && now < since + 50_000);

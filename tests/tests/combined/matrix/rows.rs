@@ -29,8 +29,7 @@ const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id
 const GRANT: &str =
     r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
-/// The Kafka APIs that modify the test's topic or group, even when the request does not come from
-/// an existing group member.
+/// The Kafka APIs that can modify a test's topic or group without a prior join or transaction.
 const WRITES: &[Api] = &[
     Api::Produce,
     Api::CreateTopics,
@@ -65,8 +64,8 @@ pub(super) struct Row {
     /// The method and path to send, instead of the route's own. `{via}` is replaced with the id of
     /// the broker that receives the request.
     pub(super) instead: Option<&'static str>,
-    /// A request that an administrator sends before the operation is tested. The pair holds the
-    /// method and path, and the request body.
+    /// A request that an administrator sends before the operation is tested, as
+    /// `("METHOD path", body)`.
     pub(super) preparation: Option<(&'static str, &'static str)>,
     /// Whether a Kafka consumer joins the group before the operation is tested. The tested request
     /// then uses that member's id.

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 const PARTITIONS: usize = 60;
-/// The number of records per partition. The test measures the broker's disk reads, so the records
-/// must far outweigh unrelated reads, such as those for SQLite checkpoints and for computing the
-/// age of jobs.
+/// The number of records per partition. The test measures how many bytes the broker reads from
+/// disk. The records must be large enough in total to dwarf unrelated reads, such as those for
+/// SQLite checkpoints and job ages.
 const RECORDS: u64 = 500;
 
 /// What a consumer has received.

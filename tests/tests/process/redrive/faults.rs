@@ -80,10 +80,11 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
             .await;
     }
 
-    // Leave a redrive unfinished. A redrive first stores an intent, which lists the dead letters
-    // that it is about to publish. With broker 3 down, the redrive below can publish only some of
-    // them, so its intent stays open. The selected dead letters are in partition 1 of the
-    // dead-letter topic, because the final redrive of this test reads that partition last.
+    // Leave a redrive unfinished. A redrive first stores an intent, which lists the dead letters to
+    // publish. With broker 3 down, only some of them can be published, so the intent stays open.
+    //
+    // Select the dead letters in partition 1 of the dead-letter topic, because the test's final
+    // redrive reads that partition last.
     cluster.kill9(3);
     let selected = json!([{"partition": 1, "offset": 0}, {"partition": 1, "offset": 1}]);
     let request = json!({"topic": queue.topic.name, "dead_letters": selected});
