@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 /// Settings of one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
-    /// The requested number of replicas. `partitions[].replicas` may differ while brokers are
-    /// missing.
+    /// The requested number of replicas per partition. A partition's actual number of replicas may
+    /// differ while brokers are missing.
     pub replication_factor: u32,
     /// The minimum number of in-sync replicas that a partition needs to accept a publish with
     /// `acks=all`. The ISR also never shrinks below this size.

@@ -60,13 +60,17 @@ pub struct ProducerConfig {
     /// record overtakes the failed batch.
     pub halt_on_failure: bool,
     /// The delay before the records can be read, up to 30 days. A value of less than 1 ms means no
-    /// delay. A delay requires [`Acks::All`]. With a delay, an idempotent producer generates an
-    /// idempotency key for each request, if the cluster supports idempotency keys.
+    /// delay. A delay requires [`Acks::All`].
+    ///
+    /// An idempotent producer deduplicates delayed publishes with a generated idempotency key per
+    /// request, if the cluster supports such keys.
     pub delay: Option<Duration>,
-    /// How long a publish may be retried. No new attempt starts after this time. It is measured
-    /// from the publish call, or for a batch from when its oldest record was accepted. It includes
-    /// the time spent looking up the topic's partition count and waiting for earlier records.
-    /// `None` uses the transport's deadline.
+    /// How long a publish may be retried. No new attempt starts after this time. `None` uses the
+    /// transport's deadline.
+    ///
+    /// The time starts at the publish call. For a batch, it starts when the producer accepted the
+    /// batch's oldest record. It includes looking up the topic's partition count and waiting for
+    /// earlier records.
     pub deadline: Option<Duration>,
     /// How long the first record of a batch waits for more records.
     pub linger: Duration,
@@ -178,8 +182,8 @@ pub struct Producer {
     /// An absolute delivery time for delayed records, in milliseconds since 1970. If set, requests
     /// carry this time instead of the configured delay.
     deliver_at_ms: Option<u128>,
-    /// When the cluster last rejected an idempotency key that this producer generated for a delayed
-    /// publish.
+    /// When the cluster last rejected a generated idempotency key as unsupported. For a while after
+    /// that, delayed publishes are sent without a key.
     key_refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -269,9 +273,9 @@ impl Producer {
         })
     }
 
-    /// Publishes several records, and returns their deliveries in the same order. The records of
-    /// one partition are sent in one request and stored atomically. Several records for one
-    /// partition may total up to 4 MiB.
+    /// Publishes several records, and returns their deliveries in the same order. The records for
+    /// one partition are sent in one request and stored atomically. A request with more than one
+    /// record may hold at most 4 MiB of records.
     ///
     /// # Errors
     /// See [`PublishError`]. If the records go to several partitions, only some may have been
@@ -474,8 +478,8 @@ impl Producer {
             Err(error) => {
                 let code = error.problem_code();
                 // These errors may mean that the cached partition count or partitioner is stale, so
-                // clear the cache. `ValidationFailed` is included because the broker rejects the
-                // chosen partition as invalid if the topic's partitioner was changed.
+                // clear the cache. `ValidationFailed` occurs if the topic's partitioner has
+                // changed, because the broker then rejects the chosen partition.
                 if matches!(
                     code,
                     Some(
@@ -487,12 +491,12 @@ impl Producer {
                     lanes.learn(None);
                 }
                 let error = PublishError::from(error);
-                // `lane.refused()` lets the next records reuse this sequence number. Without that
-                // call, they start a new producer epoch. Two errors require a new epoch.
-                // `OutOfOrder` means a sequence gap that persisted through the retries, and the
-                // next records would hit the same gap. `DuplicateSequence` means that the log
-                // already holds this sequence number, so the next records could be mistaken for
-                // duplicates.
+                // `lane.refused()` lets the next records reuse this sequence number. Otherwise they
+                // start a new producer epoch, which two errors require:
+                // - `OutOfOrder`: a sequence gap persisted through the retries, and the next
+                //   records would hit it too.
+                // - `DuplicateSequence`: the log already holds this sequence number, so the next
+                //   records could be mistaken for duplicates.
                 let is_usable = !matches!(
                     code,
                     Some(ProblemCode::OutOfOrder | ProblemCode::DuplicateSequence)

@@ -5,15 +5,15 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// A range of offsets in a dead-letter partition. The fields are the first offset, the exclusive
-/// end, and the number of dead letters in the range that belong to the work queue being tracked.
+/// A range of offsets in a dead-letter partition, as `(start, exclusive end, count)`. `count` is
+/// the number of dead letters in the range that came from one particular work queue.
 pub type Span = (Offset, Offset, u64);
 
-/// Ascending offset ranges in which all dead letters of one work queue have been redriven.
+/// Ascending offset ranges of a dead-letter partition in which all dead letters of one work queue
+/// have been redriven.
 ///
-/// Several queues can share a dead-letter topic, and a range may include the records of the other
-/// queues. Those records therefore do not split a range, and sharing a topic does not increase the
-/// number of ranges.
+/// Several queues can share a dead-letter topic. A range may span the other queues' records, so
+/// sharing a topic does not increase the number of ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks(Vec<Span>);
 

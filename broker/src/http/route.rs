@@ -229,8 +229,8 @@ impl Route {
         self
     }
 
-    /// Declares in the OpenAPI document that the route's write requests ignore an unexpected body
-    /// instead of rejecting it. This applies to the requests that have no documented body.
+    /// Declares in the OpenAPI document that the route's write requests without a documented body
+    /// ignore any body instead of rejecting it.
     pub(super) fn ignores_body(mut self) -> Self {
         self.properties.ignores_body = true;
         self
@@ -257,7 +257,7 @@ impl Route {
     }
 }
 
-/// Returns the router and the OpenAPI description of routes.
+/// Returns a router that serves `routes` and holds their OpenAPI description.
 pub(super) fn router(routes: impl IntoIterator<Item = Route>) -> OpenApiRouter<App> {
     let mut router = OpenApiRouter::new();
     for route in routes {

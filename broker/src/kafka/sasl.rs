@@ -20,8 +20,8 @@ pub(super) fn login_deadline() -> Instant {
 }
 
 impl Conversation {
-    /// Accepts or rejects a mechanism. After a version 0 handshake, the client's next frame is its
-    /// SASL message without a request header.
+    /// Accepts or rejects the SASL mechanism that the client requested. After a version 0
+    /// handshake, the client's next frame is its SASL message without a request header.
     pub(super) fn handshake(&mut self, wanted: &str, to: Writer, v: i16) -> Answer {
         let known = [PLAIN, OAUTHBEARER].contains(&wanted);
         self.expects_raw_sasl = known && v == 0;

@@ -91,9 +91,8 @@ impl Store {
                 .mark(partition, before.id)
                 .await
                 .ok_or(IndexError::Outdated)?;
-            // Trust the result only if no compaction began during the lookup. A compaction could
-            // have removed the indexed record because the key has a newer record that is not
-            // indexed yet.
+            // Trust the result only if no compaction began during the lookup. Compaction could have
+            // removed the indexed record in favor of a newer one that is not indexed yet.
             if after.compactions == before.compactions {
                 return Ok(found);
             }
@@ -180,8 +179,8 @@ impl Store {
         history: (i64, u64),
     ) -> Result<(), IndexError> {
         let _turn = self.background_turn().await;
-        // Read the index's state again. While this caller waited for its turn, other callers may
-        // have indexed the same records or reached the memory limit.
+        // Read the index's state again. While this call waited in `background_turn`, other calls
+        // may have indexed the same records or reached the memory limit.
         let mark = self
             .key_index
             .mark(partition, id)

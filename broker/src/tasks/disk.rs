@@ -45,9 +45,9 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
 /// information from the stored batches.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
-/// Runs periodic storage tasks until cancelled. It updates the replicas' rows in the table `part`.
-/// It also updates the metrics of the encryption keys in use, and of the quarantined files of
-/// corrupt volumes.
+/// Runs until cancelled, and periodically updates the replicas' rows in the SQLite table `part`.
+/// Also updates the metrics for encryption keys in use and for files quarantined from corrupt
+/// volumes.
 ///
 /// # Errors
 /// Never.
@@ -93,10 +93,11 @@ pub(crate) async fn save_and_report(
     Ok(())
 }
 
-/// Interval at which the volume's state is sent to the control task even if the state has not
-/// changed. The disk can fill up and recover between two checks without this task noticing. If a
-/// write of the election state failed during that time, the control task still considers the disk
-/// full, and only a repeated report corrects that.
+/// The interval at which the volume's state is resent to the control task even if it has not
+/// changed.
+///
+/// The disk can fill up and recover between two checks, unnoticed by this task. If the control task
+/// failed to write meanwhile, it considers the disk full until the next report.
 const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 
 /// Reports to the control state machine whether the volume accepts writes, so that leadership moves

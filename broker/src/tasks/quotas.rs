@@ -16,8 +16,8 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut had_tenants = false;
     while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
-        // Run one more exchange after the last tenant is deleted. That exchange clears any usage in
-        // excess of its quotas that is still recorded for the tenant.
+        // Run one more exchange after the last tenant is deleted, so that this broker discards that
+        // tenant's recorded usage.
         let has_tenants = service.has_tenants();
         if std::mem::replace(&mut had_tenants, has_tenants) || has_tenants {
             cancel.run_until_cancelled(service.exchange_usage()).await;

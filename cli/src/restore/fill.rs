@@ -15,13 +15,12 @@ use uuid::Uuid;
 /// sync on every replica, regardless of its size.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of records that are published under one producer epoch. Sequence numbers have 32 bits
-/// and restart in each epoch. The limit is only half their range, because the last batch of an
-/// epoch may extend past it.
+/// and restart in each epoch. Only half of that range is used, because an epoch's last batch may
+/// extend past this limit.
 const TERM_RECORDS: u64 = 1 << 31;
 
-/// The maximum number of offsets that one gap batch (a placeholder for records removed by
-/// compaction) may cover. The limit keeps the batch's sequence numbers within the range of one
-/// producer epoch.
+/// The maximum number of offsets in one gap batch, which is a placeholder for records that
+/// compaction removed. The limit keeps the batch's sequence numbers from overflowing.
 const GAP_MAX: u64 = 1 << 30;
 
 /// The maximum number of attempts to read a record that is stored but not yet committed.
@@ -164,9 +163,8 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// If the next record would not get the offset `place`, appends gap batches to skip the offsets
-    /// up to `place`. A gap batch is a placeholder for records that compaction had removed before
-    /// the backup was taken.
+    /// Appends gap batches so that the next record gets the offset `place`. A gap batch is a
+    /// placeholder for records that compaction had removed before the backup was taken.
     async fn leave_out(&mut self, place: Offset) -> Result<(), Failure> {
         if place == self.next + u64::from(self.batch.count()) {
             return Ok(());

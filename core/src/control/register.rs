@@ -65,9 +65,10 @@ impl Control {
             .filter(|id| *id != self.me && !granted.contains_key(id));
         self.enter_office(now, best.clone(), granted.clone());
         if self.config.rules.without(Weakening::NoBarrier) {
-            // Only tests reach this branch, to show that a new controller must first commit an
-            // image of its own epoch (the barrier). Without the barrier, the adopted image `best`
-            // is proposed again under its old epoch and version, and will count as committed.
+            // Only tests reach this branch. They show why a new controller must first commit an
+            // image of its own epoch (the barrier). This branch skips that step. It proposes the
+            // adopted image `best` under its old epoch and version, and that image will count as
+            // committed.
             return self.send_proposal(now, best, Vec::new(), Vec::new(), Vec::new());
         }
         let at = At {
@@ -305,8 +306,8 @@ impl Control {
         }
     }
 
-    /// Announces the new image to all brokers. Brokers that have not accepted the proposal do not
-    /// have the image, so the change is sent to them too.
+    /// Announces the newly committed image to all brokers. Also sends the change itself to the
+    /// brokers that have not accepted the proposal, because they lack the image.
     fn announce_commit(
         &mut self,
         now: Mono,

@@ -1,9 +1,11 @@
 //! Sessions, which track the processes that belong to the cluster and which of them are alive.
 //!
-//! A HEARTBEAT renews the controller's lease at the receiving broker, and the acknowledgment renews
-//! that broker's session at the controller. A heartbeat's sequence number is the controller's time
-//! when it was sent, and the acknowledgment echoes that number. A late acknowledgment therefore
-//! proves only that the broker was alive when the heartbeat was sent.
+//! A HEARTBEAT renews the controller's lease, the period in which the receiving broker supports no
+//! other candidate. The broker's acknowledgment renews its session at the controller.
+//!
+//! A heartbeat's sequence number is its send time on the controller's clock, and the acknowledgment
+//! echoes that number. The session is renewed from that time, because a late acknowledgment does
+//! not prove that the broker is still alive.
 
 use super::image::BrokerState;
 use super::machine::{Control, Stop};
@@ -17,9 +19,9 @@ use crate::peer::messages::{AlterIsr, Message, Registration};
 use crate::rules::Weakening;
 
 impl Leading {
-    /// Extends the sessions of all brokers after the controller's process was paused. The
-    /// controller could not receive acknowledgments during the pause, so the brokers get time to
-    /// respond before they count as timed out.
+    /// Extends the sessions of all brokers after the controller's process was suspended. The
+    /// controller could not receive heartbeat acknowledgments meanwhile, so the brokers need extra
+    /// time to respond.
     pub(super) fn bear_with_all(&mut self, now: Mono, timing: &Timing) {
         let earliest = (now + timing.grace).saturating_sub(timing.lease);
         for session in self.sessions.values_mut() {
@@ -110,9 +112,9 @@ impl Control {
         );
     }
 
-    /// Hands over the controller role to the eligible voter with the highest id, if this process is
-    /// stopping or unhealthy. If `preempt` is configured, a healthy controller also hands over to a
-    /// voter with a higher id, once that voter has been running for a while.
+    /// Hands over the controller role if this process is stopping or unhealthy. The successor is
+    /// the eligible voter with the highest id. With `preempt`, a healthy controller also hands over
+    /// to any voter that has a higher id and has been running for a while.
     fn hand_over(&mut self, now: Mono) {
         let is_fit = self.is_fit();
         let Role::Leading(leading) = &mut self.election.role else {
@@ -255,9 +257,9 @@ impl Control {
         if leading.current.registered(from, *run_id).is_some() {
             if asked >= session.last_ack {
                 session.last_ack = asked;
-                // The controller records when the broker refuses a connection, as a sign that its
-                // process has exited. Clear that record only if the acknowledged heartbeat was sent
-                // after the refusal. A response to an earlier heartbeat does not prove that the
+                // `first_refusal` records when the broker refused a connection, which suggests that
+                // its process has exited. Clear it only if the acknowledged heartbeat was sent
+                // after that refusal. A response to an earlier heartbeat does not prove that the
                 // process is still running.
                 if session.first_refusal.is_none_or(|at| asked >= at) {
                     session.first_refusal = None;
@@ -269,10 +271,10 @@ impl Control {
                 session.can_lead = *can_lead;
             }
         } else if asked > session.admitted {
-            // The response is from a process that is not registered. Record that process as a
-            // possible successor only if the heartbeat was sent after the current process
-            // registered. A response to an earlier heartbeat is a late message from the previous
-            // process, which must not replace the current process.
+            // The response is from an unregistered process. Record it as a possible successor only
+            // if the heartbeat was sent after the current process registered. A response to an
+            // earlier heartbeat comes from a previous process, which must not replace the current
+            // one.
             let since = session
                 .newcomer
                 .filter(|(run, _, _)| run == run_id)
@@ -291,8 +293,9 @@ impl Control {
         let id = registration.id;
         match &mut self.election.role {
             Role::Leading(leading) => {
-                // A process is registered only after it has acknowledged a heartbeat, because a
-                // delayed request does not prove that it is alive.
+                // The controller registers a process only after that process has acknowledged a
+                // heartbeat. The registration request may have been delayed, so it does not prove
+                // that the process is alive.
                 let session = leading
                     .sessions
                     .entry(id)
@@ -397,9 +400,9 @@ impl Control {
         }
     }
 
-    /// Advances a requested shutdown. Emits `Action::Stopped` once this broker is fenced and no
-    /// longer needed as the controller, or once the deadline for the shutdown has passed. A fenced
-    /// broker leads no partition.
+    /// Advances a requested shutdown. Emits `Action::Stopped` once this broker is fenced, and so
+    /// leads no partition, and is no longer needed as the controller. Also emits it when the
+    /// shutdown's deadline passes.
     pub(super) fn progress_stop(&mut self, now: Mono) {
         let Some(stop) = self.stop.as_ref().filter(|stop| !stop.done) else {
             return;

@@ -1,11 +1,12 @@
 //! Drops the tombstones of deleted topics once no broker needs them.
 //!
 //! A broker deletes a topic's data only if the image has a tombstone for the topic (T1). The
-//! tombstone must therefore be kept until every broker has acted on it. When a broker applies a
-//! tombstone, it records on disk that the data must be deleted. If the broker crashes before that
-//! write completes, it registers again after its restart. A broker therefore no longer needs a
-//! tombstone if it had applied the tombstone at one periodic check, and has not registered again by
-//! the next check.
+//! tombstone must therefore be kept until every broker has recorded the deletion on disk.
+//!
+//! A broker starts that write when it applies the tombstone. If it crashes before the write
+//! completes, it registers again after its restart. So the controller drops a tombstone in two
+//! periodic checks. At the first, every broker must have applied the tombstone. By the second, none
+//! may have registered again.
 
 use super::image::{BrokerState, Image};
 use super::machine::Control;

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 /// returns a partition's current owner. Owners that are not members are ignored. If there are no
 /// members, nothing is assigned.
 ///
-/// The numbers of partitions per member differ by at most one. A member loses only the partitions
-/// that exceed its new number. If the partitions do not divide evenly, the extra ones go first to
-/// members that would otherwise lose a partition. As a result, no other even assignment moves fewer
-/// partitions.
+/// The members' shares differ by at most one partition. Each member keeps its current partitions,
+/// up to its share. If the partitions do not divide evenly, the larger shares go first to members
+/// that would otherwise lose a partition. No other even assignment moves fewer partitions.
 pub(super) fn assign<'a>(
     partitions: u32,
     members: &[&'a ConsumerId],
@@ -55,9 +54,8 @@ fn shares<'a>(
     let least = total / members.len();
     let mut odd = total % members.len();
     let mut shares: Vec<_> = members.iter().map(|member| (*member, least)).collect();
-    // The partitions do not always divide evenly. Give one of the `odd` extra partitions first to
-    // each member that already holds more than `least`, so that it can keep a partition that it
-    // would otherwise lose.
+    // `odd` partitions remain after each member gets `least`. Prefer the members that already hold
+    // more than `least`, because each of them then loses one partition fewer.
     for rich in [true, false] {
         for (member, share) in &mut shares {
             if odd > 0 && (kept[*member].len() > least) == rich {

@@ -41,17 +41,18 @@ pub type Record = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Position(pub(super) Reader, pub(super) TopicId, pub(super) u32);
 
-/// The value of a committed offset's record.
+/// A committed offset as it is stored in the coordinator's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finished {
     /// The offset of the last processed record.
     pub(super) offset: i64,
-    /// The group's epoch at the commit, or 0 for a commit without a membership.
+    /// The group's epoch at the time of the commit, or 0 if the commit did not come from a group
+    /// member.
     #[serde(default)]
     pub(super) member_epoch: u64,
-    /// The consumer that committed the offset, if it sent its name. If that same consumer later
-    /// opens a stream, the stream may resume after the last event that the consumer received,
-    /// rather than after this offset.
+    /// The consumer that committed the offset, if it sent its name. If this consumer later opens an
+    /// event stream, it may resume after the last event that it received instead of after this
+    /// offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<ConsumerId>,
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]

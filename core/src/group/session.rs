@@ -30,12 +30,12 @@ impl Session {
         }
     }
 
-    /// Renews the session because the member committed an offset. A session that was inherited from
-    /// a previous coordinator is not renewed until the member has sent a heartbeat.
+    /// Renews the session because the member committed an offset. A session inherited from a
+    /// previous coordinator is not renewed until the member has sent a heartbeat.
     ///
-    /// When a coordinator hangs, a Kafka client abandons its membership and joins as a new member,
-    /// but it keeps retrying its old commits. If those commits renewed the old session, the new
-    /// member would have to wait for a second session timeout.
+    /// When a coordinator hangs, a Kafka client rejoins as a new member, but keeps retrying its old
+    /// commits. The new member must wait until the old session expires. If those commits renewed
+    /// the old session, the wait would last a second session timeout.
     pub(super) fn renew_by_commit(&mut self, now: Mono, timeout_ms: u64) {
         if !self.awaits_heartbeat {
             self.expires = now + timeout_ms;

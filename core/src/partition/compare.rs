@@ -18,15 +18,15 @@ use crate::peer::notice::{Compare, Decline, Notice, predates_notices};
 use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
-/// How long a log comparison waits for responses from all ISR members, in milliseconds. After that,
-/// responses from the required minimum number of members are enough.
+/// How long a log comparison waits for all ISR members to respond, in milliseconds. After that, the
+/// logs of `min_isr` members are enough, including this replica's own.
 ///
-/// The wait matters if `min_isr` is 1. This replica alone then meets the minimum, but only another
-/// member's log can reveal that this replica has lost records.
+/// The wait matters if `min_isr` is 1. This replica's log would then be enough by itself, but only
+/// another member's log can reveal that this replica has lost records.
 const ALL_MEMBERS_MS: u64 = 2_000;
-/// The base interval in milliseconds for resending log comparison requests, and for resending the
-/// notices with which this broker declines leadership. One millisecond is added for every
-/// [`PARTITIONS_PER_MS`] partitions that are being compared.
+/// The base interval, in milliseconds, for resending log comparison requests and notices that
+/// decline leadership. One millisecond is added for every [`PARTITIONS_PER_MS`] partitions that are
+/// being compared.
 const REPEAT_MS: u64 = 100;
 const PARTITIONS_PER_MS: usize = 10;
 /// The maximum number of partitions in one log comparison message. This bounds the size of the
@@ -81,10 +81,9 @@ impl Comparison {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
-            // Iterate in the order of broker ids, so that every broker selects the same best log
-            // even if there is a tie. This matters if this broker declines leadership in favor of
-            // the broker with the best log. That broker then runs its own comparison, and must
-            // select its own log instead of declining too.
+            // Iterate in the order of broker ids, so that all brokers break a tie in the same way.
+            // If this broker declines leadership in favor of another, that broker runs its own
+            // comparison. It must then select its own log, or it would decline too.
             let best = logs
                 .into_iter()
                 .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
@@ -109,9 +108,9 @@ fn lead_or_decline(own: &LogSummary, id: BrokerId, best: &LogSummary) -> Verdict
 }
 
 impl Replicas {
-    /// Returns whether this replica must compare its log with the other ISR members before it
-    /// becomes leader. The comparison is skipped if any ISR member or voter runs a version that
-    /// does not support it.
+    /// Returns whether this replica must compare its log with those of the other ISR members before
+    /// it becomes leader. Returns false if any ISR member or voter runs a release without log
+    /// comparison.
     pub(super) fn must_compare(
         &self,
         partition: TopicPartition,
@@ -212,8 +211,9 @@ impl Replicas {
             .filter(|replica| !matches!(replica.duty, Duty::Offline))?;
 
         // Adopt the new leader epoch before reporting this log, so that this replica accepts no
-        // more records from the previous leader. Otherwise the previous leader could still commit a
-        // record that the new leader had acknowledged before its restart and then lost.
+        // more records from the previous leader. The new leader may have confirmed a record as a
+        // follower, and then lost it in its restart. The previous leader must not be able to commit
+        // that record after this report.
         if epoch > replica.log.leader_epoch {
             self.set_duty(partition, Duty::Follower, Some(leader));
             self.adopt(partition, epoch);
@@ -320,8 +320,8 @@ impl Replicas {
     }
 
     /// After a log comparison, raises this replica's high watermark and log start to those of the
-    /// other ISR members. The log start is included because the writes that this replica lost in
-    /// its restart may include a deletion of old records.
+    /// other ISR members. The log start can be too low because the restart may have lost a write
+    /// that deleted old records.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;

@@ -35,8 +35,9 @@ pub enum Misdirected {
     OtherCluster,
 }
 
-/// Checks whether broker `me` of cluster `mine` is the right receiver of a request sent to broker
-/// `to` from cluster `theirs`. Returns the reason if it is not.
+/// Checks whether a request has reached the right receiver, and returns the reason if not. `me` and
+/// `mine` are this broker and its cluster. `to` is the intended receiver, and `theirs` is the
+/// sender's cluster.
 pub fn misdirected(
     me: BrokerId,
     mine: Option<ClusterId>,
@@ -51,8 +52,8 @@ pub fn misdirected(
     }
 }
 
-/// The body of `POST /internal/messages`: control messages in the order of sending. They may be
-/// lost, duplicated or reordered.
+/// The body of `POST /internal/messages`: control messages, listed in the order in which they were
+/// sent. Whole bundles may be lost, duplicated or reordered in transit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageBundle {
     /// Identifies the sender and the intended receiver.
@@ -93,9 +94,9 @@ pub struct Heard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageBody {
-    /// Operations on the image at `base`.
+    /// Changes to the earlier image that `base` identifies.
     Delta {
-        /// The position of the image to which `ops` apply.
+        /// The epoch and version of the image to which `ops` apply.
         base: At,
         /// The operations, in the order in which they apply.
         ops: Vec<Op>,
@@ -109,25 +110,25 @@ pub enum ImageBody {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Message {
-    /// Candidate to all voters: finds out which voters are reachable, and whether any voter has
-    /// recently heard from a controller. This is the ELECTION message of the Bully algorithm. It
-    /// serves as a pre-vote, before the candidate claims a new epoch.
+    /// Candidate to all voters: finds out which voters are reachable, and whether any has recently
+    /// heard from a controller. This is the ELECTION message of the Bully algorithm. It is a
+    /// pre-vote, sent before the candidate asks for votes in a new epoch.
     Election {
-        /// Echoed in the response.
+        /// Numbers the sender's attempts at an election. The OK response echoes it.
         round: u64,
         /// The sender's epoch.
         epoch: ControllerEpoch,
-        /// The position, in the metadata history, of the newest image that the sender has accepted.
+        /// The epoch and version of the newest image that the sender has accepted.
         accepted: At,
     },
     /// Voter to candidate: the response to ELECTION. If the voter has a higher id than the
     /// candidate and sets `can_lead`, the voter takes over the election, as in the Bully algorithm.
     Ok {
-        /// The round of the ELECTION.
+        /// The `round` of the ELECTION message that this message responds to.
         round: u64,
         /// The voter's epoch.
         epoch: ControllerEpoch,
-        /// The position, in the metadata history, of the newest image that the voter has accepted.
+        /// The epoch and version of the newest image that the voter has accepted.
         accepted: At,
         /// The controller that the voter has recently heard from, if any.
         hears: Option<Heard>,
@@ -144,42 +145,43 @@ pub enum Message {
         /// The ids of the cluster's initial voters, according to this voter's configuration.
         genesis: Option<Vec<BrokerId>>,
     },
-    /// Candidate to voters: requests a promise. This is phase 1 of the CASPaxos register.
+    /// Candidate to voters: requests a vote, which is a promise to reject older epochs. This is
+    /// phase 1 (prepare) of CASPaxos.
     Claim {
-        /// The claimed epoch.
+        /// The epoch in which the candidate wants to become controller.
         epoch: ControllerEpoch,
-        /// The position, in the metadata history, of the newest image that the candidate has
-        /// accepted.
+        /// The epoch and version of the newest image that the candidate has accepted.
         accepted: At,
-        /// Identifies the current start of the candidate's process. If the voter knows of a later
-        /// start, the candidate's volume must have been rolled back to an older copy.
+        /// The boot count and run id of the candidate's process. If the voter knows of a later
+        /// start of that broker, the candidate's volume was rolled back to an older copy.
         start: Start,
         /// The id of the volume that the candidate expects the voter to have. A voter with a
-        /// different volume does not grant the promise.
+        /// different volume denies its vote.
         expect_storage: StorageId,
-        /// The most recent start of the voter's process that the candidate knows of. The voter's
-        /// current start must be the same or later. Otherwise the voter's volume was rolled back to
-        /// an older copy.
+        /// The latest start of the voter's process (boot count and run id) that the candidate knows
+        /// of. If the voter's current start is neither this one nor a later one, its volume was
+        /// rolled back to an older copy.
         expect_start: Option<Start>,
         /// Whether the current controller asked the candidate to take over. If so, voters do not
         /// wait for that controller's lease to expire.
         handover: bool,
-        /// The full list of founding voters. It is set only when the candidate claims the first
-        /// epoch of a new cluster.
+        /// The full list of founding voters. It is set only when the candidate requests votes for
+        /// the first epoch of a new cluster.
         genesis: Option<Vec<BrokerId>>,
     },
-    /// Voter to candidate: the response to CLAIM, sent after the promise is synced (E2).
+    /// Voter to candidate: the vote in response to CLAIM. A granted vote is a promise to reject
+    /// older epochs, and is synced to disk before this message is sent (E2).
     Grant {
-        /// The claimed epoch if the promise is granted, otherwise the voter's current epoch.
+        /// The requested epoch if the vote is granted, otherwise the voter's current epoch.
         epoch: ControllerEpoch,
-        /// Whether the voter promised the claimed epoch to the candidate.
+        /// Whether the voter votes for the candidate in the requested epoch.
         granted: bool,
-        /// The position, in the metadata history, of the newest image that the voter has accepted.
+        /// The epoch and version of the newest image that the voter has accepted.
         accepted: At,
         /// The voter's accepted image, included only if it is newer than the candidate's image.
         image: Option<Arc<Image>>,
-        /// The candidate's volume. The promise applies only to this volume, so a broker that has
-        /// the same id but a different volume cannot use the promise.
+        /// The candidate's volume. The vote is valid only for this volume, and not for a broker
+        /// with the same id but a different volume.
         to_storage: StorageId,
         /// The voter's volume.
         storage_id: StorageId,
@@ -190,14 +192,14 @@ pub enum Message {
     Coordinator {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// The position of the first image that the new controller committed (the barrier).
+        /// The epoch and version of the first image that the new controller committed.
         committed: At,
     },
-    /// Controller to voters: proposes an image. This is phase 2 of the CASPaxos register.
+    /// Controller to voters: proposes an image. This is phase 2 (accept) of CASPaxos.
     Accept {
         /// The proposer's epoch.
         epoch: ControllerEpoch,
-        /// The position of the proposed image. Its epoch is the proposer's.
+        /// The epoch and version of the proposed image. The epoch is the proposer's.
         at: At,
         /// The expected hash of the image that `body` produces.
         hash: ImageHash,
@@ -206,16 +208,16 @@ pub enum Message {
         /// The id of the volume that the controller expects the voter to have. A voter with a
         /// different volume does not accept the image.
         expect_storage: StorageId,
-        /// The most recent start of the voter's process that the controller knows of. The voter's
-        /// current start must be the same or later. Otherwise the voter's volume was rolled back to
-        /// an older copy.
+        /// The latest start of the voter's process (boot count and run id) that the controller
+        /// knows of. If the voter's current start is neither this one nor a later one, its volume
+        /// was rolled back to an older copy.
         expect_start: Option<Start>,
     },
     /// Voter to controller: the voter has accepted the proposed image and synced it to disk.
     Accepted {
         /// The controller epoch of the ACCEPT message that this message responds to.
         epoch: ControllerEpoch,
-        /// The position of the image that the ACCEPT message proposed.
+        /// The epoch and version of the image that the ACCEPT message proposed.
         at: At,
         /// The voter's volume. A response from a replaced volume does not count.
         storage_id: StorageId,
@@ -225,7 +227,7 @@ pub enum Message {
     NeedFull {
         /// The controller epoch of the ACCEPT message that this message responds to.
         epoch: ControllerEpoch,
-        /// The position of the image that the ACCEPT message proposed.
+        /// The epoch and version of the image that the ACCEPT message proposed.
         at: At,
     },
     /// The response to a message with a stale epoch.
@@ -238,22 +240,23 @@ pub enum Message {
     Heartbeat {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// Echoed in the response.
+        /// The time at which the controller sent this heartbeat, on its own clock. The response
+        /// echoes it.
         sequence: u64,
-        /// The newest committed image.
+        /// The epoch and version of the newest committed image.
         committed: At,
     },
     /// Broker to controller: the response to HEARTBEAT, which keeps the broker's session alive.
     HeartbeatAck {
         /// The controller epoch of the HEARTBEAT message that this message responds to.
         epoch: ControllerEpoch,
-        /// The sequence of the HEARTBEAT.
+        /// The `sequence` of the HEARTBEAT message that this message responds to.
         sequence: u64,
         /// The epoch under which the process is registered, or 0 before it registers.
         broker_epoch: BrokerEpoch,
         /// Identifies the current run of the sender's process. The id changes with every restart.
         run_id: RunId,
-        /// The image that the sender has applied.
+        /// The epoch and version of the image that the sender has applied.
         applied: At,
         /// Whether the sender could become controller.
         can_lead: bool,
@@ -271,7 +274,7 @@ pub enum Message {
     Committed {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// The position of the image.
+        /// The epoch and version of the committed image.
         at: At,
         /// The expected hash of the image that `body` produces.
         hash: ImageHash,
@@ -436,14 +439,14 @@ pub enum ReplicateOutcome {
     /// The follower's synced log matches the leader's below `match_end`. The follower's log may
     /// extend further, but the request did not prove that the rest matches.
     Matched {
-        /// The exclusive end of the range that is proven to match.
+        /// The follower's log is proven to match the leader's at all offsets below this one.
         match_end: Offset,
     },
     /// The follower's log differs from the leader's before the item's start offset, `from`. The
     /// leader retries from an earlier offset, where the logs may agree (KIP-101, KIP-279).
     Diverged {
-        /// The highest leader epoch in the follower's log that is not above the `prev_epoch` of the
-        /// request's item.
+        /// The highest leader epoch in the follower's log that is at most the request item's
+        /// `prev_epoch`.
         epoch: LeaderEpoch,
         /// The offset at which the leader epoch `epoch` ends in the follower's log.
         end_offset: Offset,
@@ -471,7 +474,8 @@ pub struct PartitionEnds {
     pub log_start: Offset,
     /// Records below this offset are committed.
     pub high_watermark: Offset,
-    /// Records below this offset may have been acknowledged to their publishers.
+    /// No record at or after this offset has been acknowledged with `acks=all`. It can exceed
+    /// `high_watermark` on a new leader, whose predecessor may have acknowledged more records.
     pub acked_end: Offset,
 }
 

@@ -1,17 +1,18 @@
 //! Tracks the existing service accounts from watch events, and builds the account lists that
 //! brokers get.
 //!
-//! Each namespace's list has a time, `complete_before_ms`. Brokers reject a token if its account is
-//! not listed and the token was issued before that time. The time advances only after an account is
-//! deleted, so the lists stay the same while nothing happens.
+//! Each namespace's list has a time, `complete_before_ms`. Brokers reject a token that was issued
+//! before that time if its account is not listed. The time advances only after an account is
+//! deleted or all accounts are listed again. The lists therefore stay the same while nothing
+//! happens.
 
 use pubsub_core::access::accounts::{AccountKeys, ServiceAccounts};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A safety margin for `complete_before_ms`, the time up to which a list of service accounts is
-/// known to be complete. The margin covers the delay of watch events, and the difference between
-/// the clocks of the operator and the API server.
+/// A safety margin for `complete_before_ms`, in milliseconds. A list of service accounts is known
+/// to be complete up to that time. The margin allows for delayed watch events, and for clock skew
+/// between the operator and the API server.
 const MARGIN_MS: i64 = 10_000;
 
 /// The accounts of one namespace.
@@ -54,7 +55,7 @@ impl Roll {
 
     pub(super) fn end_list(&mut self, now_ms: i64) {
         // Keep an empty account list for each namespace that no longer exists, so that brokers
-        // reject its tokens.
+        // reject the tokens of its former accounts.
         for name in self.namespaces.keys().chain(&self.scope) {
             self.listing.entry(name.clone()).or_default();
         }
@@ -98,9 +99,9 @@ impl Roll {
         }
     }
 
-    /// Forgets each namespace that has no accounts left and is missing from `sent`. `sent` holds
-    /// the account lists that were sent to the brokers. It lacks the namespaces that did not fit
-    /// into the size limit.
+    /// Forgets each namespace that has no accounts left and is missing from `sent`, the account
+    /// lists that were sent to the brokers. A namespace is missing there if it did not fit within
+    /// the size limit.
     pub(super) fn prune(&mut self, sent: &BTreeMap<String, ServiceAccounts>) {
         self.namespaces
             .retain(|name, namespace| !namespace.uids.is_empty() || sent.contains_key(name));
@@ -112,9 +113,9 @@ pub(super) fn size(document: &AccountKeys) -> usize {
     json!(document).to_string().len()
 }
 
-/// Removes namespaces until the document fits into `bytes_max`. Namespaces for which `matters` is
-/// false are removed first. Within each of the two groups, the largest namespaces are removed
-/// first. Returns the removed namespaces for which `matters` is true.
+/// Removes namespaces until the document fits into `bytes_max`. First removes those for which
+/// `matters` is false, and then the others, in each case starting with the largest. Returns the
+/// removed namespaces for which `matters` is true.
 pub(super) fn trim(
     document: &mut AccountKeys,
     bytes_max: usize,

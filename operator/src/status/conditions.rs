@@ -125,8 +125,8 @@ fn programmed(outcome: &Outcome) -> Verdict {
     }
 }
 
-/// Returns the topic if it exists and belongs to this object. Otherwise returns the verdict to use
-/// for both conditions that describe the topic, `Available` and `Replicated`.
+/// Returns the topic if it exists and belongs to the `Topic` object being reconciled. Otherwise
+/// returns the verdict for both the `Available` and the `Replicated` condition.
 fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
     let topic = seen.observed.and_then(|observed| observed.topic.as_ref());
     let lacks_controller = seen.observed.is_some_and(|observed| !observed.controller);

@@ -95,9 +95,8 @@ impl Release {
         &self.address
     }
 
-    /// Creates an administrator's ticket, a credential that is derived from the cluster secret, and
-    /// makes all test clients send it. The clients need this credential because they connect from
-    /// outside the Kubernetes cluster.
+    /// Makes all test clients send an administrator's ticket, a credential derived from the cluster
+    /// secret. The clients need it because they connect from outside the Kubernetes cluster.
     ///
     /// # Panics
     /// When the release has no secret.

@@ -101,8 +101,8 @@ pub struct Process {
     pub control_tick: Option<u64>,
     /// When the next tick of this process's `replicas` state machine is scheduled.
     pub replicas_tick: Option<u64>,
-    /// The arrival time of the latest message from one of this process's state machines to another.
-    /// A later message is never scheduled before this time, so the messages arrive in order.
+    /// The scheduled arrival time of the last message between this process's state machines. No
+    /// later message is scheduled before this time, so the messages arrive in order.
     pub inner_at: u64,
     /// For each follower, the id of the replication request (push) whose response this process is
     /// waiting for.

@@ -137,8 +137,7 @@ codes! {
     /// A tenant is over its quota for a rate or for connections; `detail` names it. Retry after `Retry-After`.
     RateLimited = "RATE_LIMITED", 429, "Rate limited";
     // The status is 507, which RFC 4331 uses for an exceeded quota. 403 and 409 are unsuitable,
-    // because producers treat those statuses as a guarantee that no earlier attempt stored their
-    // records.
+    // because a producer takes them to mean that none of its earlier attempts stored the records.
     /// A tenant has reached its quota for stored bytes or partitions; `detail` names it.
     QuotaExceeded = "QUOTA_EXCEEDED", 507, "Quota exceeded";
     /// The `Idempotency-Key` was used for a different request within the topic's window.
@@ -147,8 +146,8 @@ codes! {
 
 impl ProblemCode {
     /// Returns whether a request that failed with this code may still have taken effect. Returns
-    /// `None` for codes where this is irrelevant: either the request would not have changed
-    /// anything, or it was not valid for its route.
+    /// `None` for codes that indicate a read-only or invalid request, to which the question does
+    /// not apply.
     pub fn is_ambiguous(self) -> Option<bool> {
         match self {
             Self::CommitTimeout | Self::OutcomeUnknown => Some(true),

@@ -25,10 +25,11 @@ pub(super) fn checked_partition(
     body: &Body<'_>,
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
-    // Skip the key check if the topic uses the default partitioner. Also skip it if the request
-    // names both a partition and the topic's partitioner, because the client then uses the right
-    // hash. Such a client can still choose a different partition than the broker would, if it has
-    // not yet learned of newly added partitions. Kafka allows that too.
+    // Skip the key check if the topic uses the default partitioner.
+    //
+    // Also skip it if the request names a partition and the topic's partitioner, which shows that
+    // the client uses the right hash. That client may still choose another partition than the
+    // broker would, if it does not know of newly added partitions yet. Kafka allows that too.
     if partitioner.is_default()
         || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
     {

@@ -70,9 +70,9 @@ impl Trace {
     /// headers of its records. Returns `None` if no record would change, or if the batch would
     /// become too large.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
-        // The batch may be a delayed one, and delayed batches have the strictest size limits, so
-        // apply those limits to every batch. In addition, a batch that is within the ordinary size
-        // limit must not grow beyond that limit, because older clients reject larger batches.
+        // Apply the size limits of delayed batches, which are the strictest, because this batch may
+        // be delayed. Do not let a batch of ordinary size become a large batch, because older
+        // clients reject those.
         let bytes_max = if plain.is_large() {
             DELAY_LARGE_BATCH_BYTES_MAX
         } else {

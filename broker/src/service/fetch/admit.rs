@@ -10,9 +10,8 @@ impl Reading<'_> {
     /// Returns a page or an error for every cursor. Returns as soon as any cursor has records, the
     /// deadline `until` passes, or this broker stops.
     ///
-    /// If the reader's tenant would still be over its read quota at `until`, every cursor gets a
-    /// 429 error. If `self.exact` is set, as for Kafka clients, the cursors get watermarks without
-    /// records instead of that error.
+    /// If the tenant would still be over its read quota at `until`, every cursor gets a 429 error.
+    /// Kafka clients (`self.exact`) get watermarks without records instead.
     ///
     /// If `self.whole_batches` is set, this method charges the batches to the quota. Otherwise the
     /// caller must charge the records that it includes in its response.

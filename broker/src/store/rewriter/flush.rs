@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// In a flush, a topic gets a segment of its own if its batches take up at least
-/// `1 / BUSY_FRACTION` of a head table's capacity.
+/// In a flush, a topic gets a segment of its own if its batches fill at least `1 / BUSY_FRACTION`
+/// of the capacity of one of the head's two tables.
 const BUSY_FRACTION: u64 = 8;
 
 impl Rewriter {
@@ -113,12 +113,11 @@ impl Rewriter {
     }
 }
 
-/// Removes from `draft`, the pending change to one log, the rows that are in the flushed head table
-/// `table`. `extents` are the ranges in segments to which the flush copied those rows. Returns the
-/// parts of `extents` whose rows were still in the head.
+/// Removes the flushed rows from `draft`, the pending change to one log. These are the rows in head
+/// table `table`, which the flush has copied to the segment ranges `extents`.
 ///
-/// Since the copies were made, some rows may have been trimmed, truncated or moved out of the head.
-/// No row can have been replaced.
+/// Some rows may have been trimmed, truncated or moved out of the head since they were copied, but
+/// none can have been replaced. Returns `extents` narrowed to the rows that were still in the head.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
     let mut rows = draft
         .rows()

@@ -42,10 +42,10 @@ impl Standing {
             out,
             ..
         } = self.queue.unwrap_or_default();
-        // Subtract `finished`, the number of offsets that the queue has finished, from the high
-        // watermark. The finished offsets include transaction markers and aborted records after the
-        // last job, so they may reach beyond the high watermark in `ends`. In that case, subtract
-        // from `finished_end` instead, which is the offset after the highest finished one.
+        // Count the unfinished offsets: the end of the log minus `finished`, the number of finished
+        // offsets. The end is normally the high watermark. But the queue may have finished offsets
+        // beyond it, such as markers and aborted records after the last job. The end is then
+        // `finished_end`, the offset after the highest finished one.
         let unfinished = ends
             .high_watermark
             .max(finished_end)

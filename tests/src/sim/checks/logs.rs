@@ -20,11 +20,11 @@ struct Known {
     leaders: BTreeMap<LeaderEpoch, (BrokerId, u64)>,
     /// The highest log start offset that any leader has reported. Records below it may be deleted.
     start: Offset,
-    /// The number of this partition's replicas that may have been lost together with a broker's
+    /// How many of this partition's replicas may have lost their records because a broker lost its
     /// volume.
     losses: u32,
-    /// Whether this partition was ever exempt from the checks. Records that were committed while it
-    /// was exempt are not checked, and may be missing later.
+    /// Whether this partition is permanently exempt from the checks, for example because it lost
+    /// `min_isr` replicas. Its committed records may then be missing.
     excused: bool,
 }
 
@@ -124,9 +124,9 @@ impl LogChecks {
                 .is_some_and(|known| known.excused || known.losses >= min_isr.max(1))
     }
 
-    /// Permanently exempts a partition from the checks. Call this when records become readable
-    /// while the partition is exempt. The checker did not track those records, so it cannot resume
-    /// even if `min_isr` is raised later.
+    /// Permanently exempts a partition from the checks. Call this when a replica reports its state
+    /// while `is_excused` is true. The checker skips that report, so it cannot resume checking
+    /// later, even if `min_isr` is raised.
     pub fn excuse(&mut self, partition: TopicPartition) {
         self.partitions.entry(partition).or_default().excused = true;
     }
@@ -158,9 +158,9 @@ impl LogChecks {
         for partition in lost {
             let known = self.partitions.entry(partition).or_default();
             known.losses += 1;
-            // If the losses have reached `min_isr`, record the exemption from the checks
-            // permanently. Otherwise, raising `min_isr` later would enable the checks again,
-            // although records may already be lost.
+            // Once `min_isr` replicas are lost, exempt the partition from the checks permanently.
+            // Otherwise a later increase of `min_isr` would re-enable the checks, although records
+            // may already be lost.
             known.excused |= floors
                 .get(&partition)
                 .is_some_and(|floor| known.losses >= *floor);
@@ -182,11 +182,11 @@ impl LogChecks {
     }
 
     /// Checks that a write to a replica removes only data that may be removed. Call this before the
-    /// write is applied.
+    /// write is applied. `tombstoned` is whether the topic has been deleted.
     ///
     /// # Errors
     /// Fails if:
-    /// - the write deletes a log although `tombstoned` is false, so the topic was not deleted (T1),
+    /// - the write deletes the log of a topic that still exists (T1),
     /// - the high watermark is not between the log start and the log end (T1), or
     /// - the write truncates the log below the replica's high watermark (R5).
     pub fn written(
@@ -381,8 +381,8 @@ impl LogChecks {
             .map(|(_, leader)| *leader)
     }
 
-    /// Checks that the partition's newest leader has the batches that were just committed. The
-    /// check is needed because those batches may have been committed by an earlier leader.
+    /// Checks that the partition's newest leader has the batches that were just committed. An
+    /// earlier leader that is still running may have committed them.
     ///
     /// # Errors
     /// Fails if `log`, which is the newest leader's log, lacks one of the batches (R1).
@@ -440,8 +440,8 @@ fn matches(known: &Known, log: &Log, from: Offset, end: Offset) -> Result<(), St
     }
     let mut wanted = known.range(from, end);
     let mut found = log.range(from, end);
-    // Retention may have deleted the first of the expected batches from the log. Skip the expected
-    // batches that are missing at the start, and compare the remaining batches whole.
+    // Retention may have deleted the oldest expected batches from the log. Skip those, and compare
+    // the remaining batches in full.
     if wanted.len() > found.len() && log.log_start > 0 {
         wanted = &wanted[wanted.len() - found.len()..];
     } else if found.len() > wanted.len() {

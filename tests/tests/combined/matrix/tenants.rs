@@ -86,9 +86,8 @@ async fn check(
         before == after,
         "refused requests changed\n  {before}\nto\n  {after}"
     );
-    // Check that the member is served, except for operations that need no permission. Those
-    // operations include the steps of a login, which an already authenticated connection cannot
-    // repeat.
+    // Check that the member's request succeeds. Skip the operations that need no permission,
+    // because they include the login steps, which an authenticated connection cannot repeat.
     if is_served && !row.need.is_met_by(Principal::Anonymous) {
         let outcome = send(&member, via, row, &fixture).await?;
         ensure!(

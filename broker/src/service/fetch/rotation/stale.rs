@@ -5,8 +5,8 @@
 use super::{Reading, Slot};
 
 impl Reading<'_> {
-    /// Sets an error for each partition in which this broker found no records, if other brokers may
-    /// have newer records for that partition.
+    /// If this broker is cut off, sets an error for each possibly stale partition in which the read
+    /// found no records. Other brokers may have newer records for such a partition.
     pub(super) fn refuse_stale(&self, slots: &mut [Slot]) {
         // A client that explicitly reads the local replica wants that replica's contents, even if
         // they are stale.
@@ -23,8 +23,8 @@ impl Reading<'_> {
                 slot.page = None;
                 slot.error = Some(self.service.cut_off().partition(slot.cursor.at.partition));
                 // Treat all replicas of this partition as failed for now. The partition is retried
-                // while the read waits for records in the remaining partitions, unless the error is
-                // final, for example because the reader is being sent to another broker.
+                // while the read waits for records in other partitions. It is not retried for Kafka
+                // readers (`exact`), or if the reader must switch to another broker.
                 slot.is_exhausted = true;
                 slot.is_final |= is_turned_away || self.exact;
             }

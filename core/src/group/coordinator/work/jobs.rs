@@ -70,9 +70,9 @@ impl Work {
             self.changed.insert((id.clone(), *partition));
         }
 
-        // Add the log records now instead of at the end of the step. The coordinator considers a
-        // request to have changed state only if the request itself added log records. If the append
-        // fails, only such a request is reported as having an unknown outcome.
+        // Add the log records now instead of at the end of the step, so that they are attributed to
+        // this request. If the append then fails, the request is reported as having an unknown
+        // outcome. That happens only for requests that added log records themselves.
         self.log_changes(now, positions, next);
         count
     }
