@@ -55,15 +55,15 @@ pub fn tagged_publish(tenant: &str, id: Uuid) -> Uuid {
     Uuid::from_bytes(bytes)
 }
 
-/// Returns whether the id of a delayed publish carries this tenant's tag. A tenant cannot access
-/// another tenant's publish by replacing the tag, because the tag is part of the id and the changed
-/// id no longer identifies that publish.
+/// Returns whether the id of a delayed publish carries this tenant's tag. A tenant gains nothing by
+/// putting its own tag on another tenant's id, because the changed id no longer identifies that
+/// publish.
 pub fn is_publish_of(tenant: &str, id: Uuid) -> bool {
     tagged_publish(tenant, id) == id
 }
 
-/// Returns the id under which a tenant's offsets for a consumer are stored. `None` selects the
-/// offsets that the tenant commits without a consumer id.
+/// Returns the tenant-scoped id under which a consumer's offsets are stored. If `consumer` is
+/// `None`, returns the id for the offsets that the tenant commits without a consumer id.
 pub fn scoped_consumer(tenant: &str, consumer: Option<&ConsumerId>) -> ConsumerId {
     let named = |rest: String| ConsumerId::try_from(format!("{RESERVED_CONSUMERS}{tenant}{rest}"));
     let id = match consumer {

@@ -1,10 +1,10 @@
-//! Plans the changes that make the brokers match an object's spec, as a pure function of the spec
-//! and the brokers' state.
+//! Plans the changes that make the brokers match an object's spec. The plan is a pure function of
+//! the spec and the brokers' state.
 //!
-//! A topic is changed only for the object that owns it. Together with the topic's settings, the
-//! brokers atomically store the owner and the last applied generation of the owner's spec. If a
-//! setting differs from the spec although the stored generation is current, the topic was changed
-//! outside the operator. Such a difference is called drift, and is corrected.
+//! A topic is changed only for the object that owns it. The brokers store the owner and the last
+//! applied generation of its spec atomically with the topic's settings. If that generation is
+//! current but a setting differs from the spec, the topic was changed outside the operator. Such a
+//! difference is called drift, and is corrected.
 
 pub mod desired;
 pub mod namespaces;
@@ -52,23 +52,23 @@ impl Observed {
     }
 }
 
-/// The facts that decide whether a `Topic` object may own the topic that it declares, including any
-/// other objects that declare the same topic.
+/// The facts that decide whether a `Topic` object may own the topic that it declares, such as rival
+/// objects that declare the same topic.
 #[derive(Clone, Debug)]
 pub struct Claim {
     /// The object that is being reconciled.
     pub me: Owner,
     /// The oldest other object in the same namespace that declares a topic of this name.
     pub rival: Option<Owner>,
-    /// The oldest object in another watched namespace that declares a topic of this name. Being
-    /// older than `me` gives that object priority only if the topic does not exist yet.
+    /// The oldest object in another watched namespace that declares a topic of this name. If it is
+    /// older than `me` and the topic does not exist yet, `me` may not create the topic.
     pub foreign_rival: Option<Owner>,
-    /// Whether the object that the brokers store as the topic's owner is known to have been
-    /// deleted. This is known only for objects in watched namespaces.
+    /// Whether the topic's stored owner is known to have been deleted. This can be known only for
+    /// objects in watched namespaces.
     pub owner_is_gone: bool,
     /// The topic's [companion](namespaces::companion), if it exists. A topic and its dead-letter
-    /// topic are each other's companion. The companion is used only to check whether the object may
-    /// create or adopt the topic, so this field is not needed once the object owns the topic.
+    /// topic are each other's companion. The field is needed only to check whether the object may
+    /// create or adopt the topic.
     pub companion: Option<TopicDescription>,
     /// Whether the object's namespace may adopt topics that belong to no namespace.
     pub may_adopt_unmanaged: bool,
@@ -77,7 +77,8 @@ pub struct Claim {
     pub has_own_prefix: bool,
 }
 
-/// Why an object's topic is refused. This becomes the reason of the object's `Accepted` condition.
+/// Why the operator refuses a `Topic` object. This becomes the reason of the object's `Accepted`
+/// condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
     /// Another object owns the topic or has priority over this one.
@@ -269,9 +270,9 @@ impl Planner<'_> {
             return self.change(topic, Why::TakenOver, true);
         }
 
-        // The topic's owner is an older object, so this object is refused. If this operator managed
-        // that owner, the owner would be `claim.rival`, and `plan` would already have refused this
-        // object. Another operator must therefore be managing the owner.
+        // The topic's owner is an older object, so refuse this one. That owner must be managed by
+        // another operator. Otherwise it would be `claim.rival`, and `plan` would already have
+        // refused this object.
         refuse(Objection::NameConflict, conflict(name, &owner, false))
     }
 
@@ -285,9 +286,9 @@ impl Planner<'_> {
         };
 
         match self.change(topic, why, false) {
-            // Pausing the object creates a new generation of its spec without changing any topic
-            // setting. Do not send that generation to the brokers. The stored generation is updated
-            // when the object is resumed.
+            // Pausing the object gives its spec a new generation, but changes no topic setting. Do
+            // not send that generation to the brokers. They get the current generation when the
+            // object is resumed.
             Plan::Alter(change) if self.spec.paused && change.differences.is_empty() => {
                 Plan::Nothing
             }
@@ -358,9 +359,9 @@ impl Planner<'_> {
 }
 
 /// Returns the message for an object that is refused because its topic belongs to the object
-/// `other`. `ours` is whether this operator also manages `other`. If `ours` is true, the topic's
-/// records are kept for the refused object when `other` is deleted. Otherwise the records may be
-/// deleted together with `other`.
+/// `other`. `ours` is whether this operator also manages `other`. If so, deleting `other` leaves
+/// the topic and its records for the refused object to adopt. Otherwise, deleting `other` may
+/// delete the records.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
         "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
@@ -372,9 +373,8 @@ fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     )
 }
 
-/// Returns whether the stored owner has the same namespace and name as the object `me`. Two objects
-/// cannot have the same namespace and name at the same time, so the stored owner must have been
-/// deleted and then recreated as `me`.
+/// Returns whether the stored owner has the same namespace and name as the object `me`. If their
+/// UIDs differ, this means that the owner was deleted and then recreated as `me`.
 fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }

@@ -145,7 +145,7 @@ async fn copy(
     }
 }
 
-/// Marks all Tenants as unmanaged in their status.
+/// Updates each Tenant's status to report that no operator manages it any longer.
 pub(crate) async fn abandon(kube: &kube::Client) -> Result<(), kube::Error> {
     let listed = match Api::<Object>::all(kube.clone())
         .list(&ListParams::default())
@@ -208,9 +208,9 @@ impl Tenants {
         let found = match admin.tenant(&name).await {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,
-            // The prefix in the object's status shows that the brokers have already accepted this
-            // tenant. The request for the tenant has just failed, so return its error. Otherwise
-            // the status would wrongly report that the brokers rejected the tenant.
+            // The request for the tenant failed, but the prefix in the status shows that the
+            // brokers accepted the tenant earlier. Return the error. Treating it as a refusal would
+            // wrongly report the tenant as rejected.
             Err(error)
                 if object
                     .status
@@ -221,9 +221,9 @@ impl Tenants {
             }
             Err(error) => return refusal(error, None),
         };
-        // Fetch the owners of the topics (the `Topic` objects that manage them) only if the tenant
-        // does not exist on the brokers yet. Once the tenant exists, the recorded owners cannot be
-        // trusted, because the tenant's members can write any owner into the tenant's topics.
+        // Fetch the topics' owners (the `Topic` objects that manage them) only if the tenant does
+        // not exist on the brokers yet. After that, the owners cannot be trusted, because the
+        // tenant's members can set any owner on its topics.
         let owners = if found.is_none() {
             self.context.brokers.owners().await?
         } else {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// Media type of a [`crate::record::Batch`].
 pub const BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch";
 /// The media type for batches that may be larger than [`crate::limits::BATCH_BYTES_MAX`] bytes. A
-/// reader puts it in the `Accept` header if the reader can also decode such batches.
+/// reader that can decode such batches lists it in the `Accept` header.
 pub const LARGE_BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch;large=true";
 /// Media type of newline-delimited JSON.
 pub const NDJSON: &str = "application/x-ndjson";
@@ -27,8 +27,8 @@ pub const LEADER_EPOCH_HEADER: &str = "x-pubsub-leader-epoch";
 pub const HIGH_WATERMARK_HEADER: &str = "x-pubsub-high-watermark";
 /// Request header: the broker that forwarded the request. A request is never forwarded twice.
 pub const FORWARDED_HEADER: &str = "x-pubsub-forwarded";
-/// Request header between brokers: serve the records that the replica has, without first catching
-/// up with its leader.
+/// Request header between brokers. It asks the receiver to serve the records that its replica has
+/// now, without first catching up with the leader.
 pub const AS_IT_IS_HEADER: &str = "x-pubsub-as-it-is";
 /// Request header between brokers: the id of the intended topic. A topic that is deleted and
 /// recreated with the same name gets a new id.

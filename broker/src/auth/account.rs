@@ -22,9 +22,11 @@ fn account_of(token: &Unverified<'_>) -> Result<String, String> {
     Ok(format!("{namespace}/{name}"))
 }
 
-/// Returns `policy` if `token` claims to belong to a service account. Otherwise returns the reason
-/// for rejecting the token. Also rejects the token if `policy` is `None`, which means that the
-/// broker accepts no service account tokens. The signature is not checked here.
+/// Returns `policy` if `token` claims to belong to a service account. The signature is not checked
+/// here.
+///
+/// Otherwise returns the reason for rejecting the token. If `policy` is `None`, the broker accepts
+/// no service account tokens, so every token is rejected.
 pub(super) fn policy_for<'a>(
     token: &Unverified<'_>,
     policy: Option<&'a AccountPolicy>,

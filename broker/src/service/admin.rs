@@ -1,6 +1,6 @@
 //! Changes to the cluster's metadata. Any broker accepts a change request and forwards it to the
-//! controller, which decides whether to apply it. The client gets its response once the change is
-//! committed and the accepting broker has received the updated metadata.
+//! controller, which decides whether to apply it. The broker responds to the client once the change
+//! is committed and has reached its own copy of the metadata.
 
 mod commands;
 mod empty;
@@ -29,9 +29,9 @@ use tokio::time::Instant;
 /// The delay before another attempt to reach the controller.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a broker that is not the controller waits to become the controller when it receives
-/// forwarded changes. The wait is worthwhile because the forwarding broker already considers this
-/// broker to be the controller.
+/// How long a broker that receives forwarded changes waits to become the controller, if it is not
+/// the controller yet. It probably soon will be, because the forwarding broker already considers it
+/// the controller.
 const FORWARDED_WAIT: Duration = Duration::from_millis(1_000);
 
 /// How long a broker waits for the image that contains a committed change.
@@ -288,11 +288,11 @@ impl Service {
             {
                 Some(Feature::LargeRecords)
             }
-            // These changes place replicas or leaders manually. The cluster metadata can record a
-            // manual placement only with `Feature::Rebalancing`, but the changes also work without
-            // that feature. Require the feature only if the cluster can enable it immediately,
-            // which means that all brokers are alive and support it, and that there is no upgrade
-            // that might have to be rolled back.
+            // These changes place replicas or leaders manually. They work without
+            // `Feature::Rebalancing`, but only with it can the metadata record the placement as
+            // manual. So require the feature only if the cluster can enable it immediately. That is
+            // the case if all brokers are alive and support it, and no upgrade might still be
+            // rolled back.
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
@@ -349,8 +349,8 @@ impl Service {
         Ok(results.collect())
     }
 
-    /// Proposes changes as the controller. Sets `may_be_applied` if they may have been applied and
-    /// can safely be proposed again.
+    /// Proposes changes as the controller. Sets `may_be_applied` if the outcome is unknown and the
+    /// changes are safe to propose again.
     async fn propose(
         &self,
         changes: &[Change],
@@ -420,9 +420,8 @@ impl Service {
     }
 }
 
-/// Returns one result for each change. A change that failed its check gets its error from
-/// `checked`. Every other change gets its result from `outcome`, which has entries only for the
-/// changes that passed their check.
+/// Returns one result for each change. `checked` has each change's validation result. `outcome` has
+/// results only for the changes that passed validation.
 fn merge_results(checked: Vec<ServiceResult<()>>, outcome: &ServiceResult<Results>) -> Results {
     let mut routed = outcome.iter().flatten();
 

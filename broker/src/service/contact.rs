@@ -14,8 +14,8 @@ impl Service {
         self.broker.ends().detached().borrow().clone()
     }
 
-    /// Returns whether this broker has lost contact with the controller or another live broker, or
-    /// its disk is stalled.
+    /// Returns whether this broker has lost contact with the controller or with another live
+    /// broker. Also returns true if this broker's disk is stalled.
     pub(crate) fn is_detached(&self) -> bool {
         self.detached().is_some()
     }
@@ -36,8 +36,8 @@ impl Service {
         self.detached().is_some_and(|detached| detached.is_excluded)
     }
 
-    /// Returns whether this broker's view of a partition may be out of date, because the partition
-    /// may have newer records or a new leader.
+    /// Returns whether this broker's state of a partition may be out of date. Other brokers may
+    /// then have newer records, or the partition may have a new leader.
     pub(crate) fn is_stale(&self, partition: TopicPartition) -> bool {
         self.broker.ends().is_stale(partition)
     }

@@ -130,9 +130,9 @@ impl Service {
             };
             perhaps_done |= error == GroupError::Unknown;
 
-            // A commit can be retried even if the previous attempt may have been applied. Mark the
-            // request as a retry, so that the coordinator does not let it overwrite a later offset
-            // that the consumer has committed in the meantime.
+            // A commit may be retried even if the previous attempt might have been applied.
+            // Meanwhile, the consumer may have committed a later offset. Mark the request as a
+            // retry, so that it cannot overwrite that offset.
             request.envelope.sent_again();
             let again = matches!(
                 (&error, &request.envelope),

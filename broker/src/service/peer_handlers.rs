@@ -131,8 +131,8 @@ impl Service {
     }
 
     async fn serve_fetch(&self, fetch: Fetch) -> ServiceResult<Vec<u8>> {
-        // The lease can end with this function, because the link counts the response against the
-        // memory budget as soon as the response is returned.
+        // The memory reservation (`_lease`) may end with this function. Once the response is
+        // returned, the link counts it against the memory budget.
         let (_lease, bytes_max) = match fetch.bytes_max {
             0 => Default::default(),
             wanted => {

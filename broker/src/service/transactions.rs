@@ -37,18 +37,17 @@ pub(crate) struct Transactor<'a> {
     /// implicitly adds its partition to the transaction, and ending a transaction increments the
     /// producer epoch.
     pub(crate) is_version_2: bool,
-    /// Whether the request may be forwarded to another broker. This is enabled only for clients
-    /// that connect through a single address, because forwarding has a risk.
+    /// Whether the request may be forwarded to another broker.
     ///
-    /// If a broker pauses, the client retries its request elsewhere and continues. When the broker
-    /// resumes, it could forward the old request, which would then affect the client's next
-    /// transaction.
+    /// Forwarding is risky. If a broker is suspended, the client retries elsewhere and continues.
+    /// When the broker resumes, it could forward the old request into the client's next
+    /// transaction. So this is set only for clients that connect through a single address.
     pub(crate) forward: bool,
 }
 
-/// The partitions that a producer may write to in its transaction. The value is `None` if the
-/// transaction is known to be open in the partition. Otherwise it is the transaction's number,
-/// which the first batch must carry to open the transaction in that partition.
+/// The partitions that a producer may write to in its transaction. A partition's value is `None` if
+/// the transaction is known to be open there. Otherwise it is the transaction's number, which the
+/// producer's first batch in that partition must carry.
 pub(crate) type Verified = BTreeMap<TopicPartition, Option<TransactionNumber>>;
 
 /// The pair of transactional id and producer id that a coordinator last confirmed for a connection.
@@ -137,13 +136,13 @@ impl Service {
 
     /// Verifies that batches for these partitions belong to an open transaction.
     ///
-    /// Normally this asks the coordinator. The request is skipped for a partition that this broker
-    /// leads, if its log shows that the transaction is already open there. This shortcut is not
-    /// used in two cases:
+    /// Normally this queries the coordinator. The query is skipped if this broker leads the
+    /// partition, and its log shows the transaction as open. That shortcut is not used in two
+    /// cases:
     /// - The batch may be forwarded, because it could then reach a later leader.
-    /// - The cluster has tenants, and the coordinator has not yet confirmed that the producer id
-    ///   belongs to the transactional id (see `confirmed`). The log does not store transactional
-    ///   ids, so it cannot detect a client that uses another producer's id.
+    /// - The cluster has tenants, and `confirmed` does not yet link this producer id to this
+    ///   transactional id. The log stores no transactional ids, so it cannot detect a client that
+    ///   uses another producer's id.
     pub(crate) async fn verify_partitions(
         &self,
         cx: &Context,

@@ -18,14 +18,14 @@ pub(crate) struct Clean {
     pub(crate) settling: Option<Settling>,
 }
 
-/// Describes tombstones that compaction still retains, although it has already removed all older
-/// records with the same keys.
+/// The tombstones that compaction retains for a while, so that readers can see them. The older
+/// records with the same keys are already removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Settling {
     /// The tombstones are below this offset.
     pub(crate) end: Offset,
-    /// The time at which compaction finished removing the older records that these tombstones
-    /// delete, in milliseconds since the Unix epoch.
+    /// When compaction finished removing the older records with these tombstones' keys, in
+    /// milliseconds since the Unix epoch.
     pub(crate) since_ms: i64,
 }
 

@@ -37,8 +37,8 @@ impl Corruption {
             .collect()
     }
 
-    /// Waits until a corrupt offset has been recorded since the previous call. Only one task may
-    /// call this method.
+    /// Waits until a new corrupt offset is recorded. Returns immediately if one was recorded since
+    /// the previous call. Only one task may call this method.
     pub(crate) async fn found(&self) {
         self.found.notified().await;
     }

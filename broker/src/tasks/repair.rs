@@ -165,8 +165,8 @@ fn topic_name(image: &Image, partition: TopicPartition) -> Option<&str> {
 }
 
 /// Handles a failed repair of the batch at `offset`. Once the repair has been failing for
-/// `FAILURE_TIMEOUT`, logs an error. From then on, also returns an error if the batch is
-/// uncommitted, this broker is the leader, and another in-sync replica could take over.
+/// `FAILURE_TIMEOUT`, logs an error. From then on, also fails if all of these hold: this broker is
+/// the leader, the batch is uncommitted, and another in-sync replica could take over.
 fn escalate(
     broker: &Broker,
     partition: TopicPartition,
@@ -187,9 +187,9 @@ fn escalate(
         tracing::error!(topic, %partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
     }
 
-    // Suppose that this broker is the leader, and has the only copy of a corrupt batch that is not
-    // committed yet. No follower can replicate past that batch, so nothing more can be committed.
-    // Exit in that case, so that another replica becomes the leader and the batch is truncated.
+    // If the leader's only copy of an uncommitted batch is corrupt, no follower can replicate past
+    // it, and nothing more can be committed. Exit in that case, so that another replica becomes the
+    // leader and the batch is truncated.
     let is_uncommitted = broker
         .online_view(partition)
         .is_some_and(|view| view.role == Role::Leader && offset >= view.high_watermark);

@@ -114,8 +114,8 @@ impl Request {
         self.patience(timeout)
     }
 
-    /// Like [`Request::patience`], for a request whose response brokers may delay until data is
-    /// available.
+    /// Like [`Request::patience`], but for a long poll: brokers may delay the response until data
+    /// is available.
     #[must_use]
     pub fn held_for(self, patience: Duration) -> Self {
         Self {

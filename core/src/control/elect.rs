@@ -65,10 +65,9 @@ pub(super) fn elect(
             ));
         }
     }
-    // An unclean election never replaces a current leader. If it changed nothing because a broker
-    // other than the requested one still leads a partition, return an error. Success would suggest
-    // that the requested broker is now the leader. This case occurs when the current leader has
-    // just failed, and the controller has not yet fenced it (marked it as unavailable).
+    // An unclean election never replaces a current leader. If it changed nothing and another broker
+    // still leads, return an error, because success would suggest that the requested broker now
+    // leads. This happens when the leader has just failed and is not fenced yet.
     if let Some((index, leader)) = led_by_other.filter(|_| ops.is_empty()) {
         return Err(conflict(format!(
             "broker {leader} still leads partition {index}, and an unclean election replaces no leader; if that \
@@ -107,9 +106,9 @@ fn member(
     }
 }
 
-/// Returns the unclean elections for leaderless partitions of topics that set `unclean_election`. A
-/// partition qualifies only if every ISR member that is down is in `lost`. `lost` holds the brokers
-/// that have been unresponsive for so long that waiting for them is pointless.
+/// Returns the unclean elections for leaderless partitions of topics that set `unclean_election`.
+/// `lost` holds the brokers that have been unresponsive for too long to wait for. A partition
+/// qualifies only if each of its ISR members is either alive or in `lost`.
 pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
     let abandoned = image.partitions().filter(|(_, topic, entry)| {
         topic.config.unclean_election
@@ -131,13 +130,14 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
         .collect()
 }
 
-/// Removes dead brokers from the ISR. A restarted replica compares its log with the logs of other
-/// ISR members before it leads, and would otherwise keep waiting for the dead members.
+/// Removes dead brokers from the ISR. A restarted replica must compare logs with the ISR members
+/// before it leads, so it would otherwise keep waiting for the dead ones.
 fn abandon_dead_members(image: &Image, entry: &mut PartitionEntry) {
     entry.isr.retain(|id| image.is_alive(*id));
 }
 
-/// Returns the replica that should lead a leaderless partition, even if it lacks records.
+/// Chooses the leader for an unclean election of a leaderless partition. The chosen replica may
+/// lack records.
 fn survivor(
     image: &Image,
     entry: &PartitionEntry,
@@ -148,9 +148,9 @@ fn survivor(
         return Ok(None);
     }
     let fit = |id: &&BrokerId| image.is_alive(**id) && broker.is_none_or(|broker| broker == **id);
-    // Prefer an ISR member. Next, avoid a replica that is still being added, because it may be
-    // empty. Last, avoid a replica on a draining broker. Such a replica can still be chosen, and
-    // then leads until another replica has copied its records.
+    // Rank the candidates by three criteria, in order: in the ISR, not still being added (such a
+    // replica may be empty), and not on a draining broker. A replica on a draining broker can still
+    // be chosen. It then leads until another replica has copied its records.
     let lacks = |id: &&BrokerId| {
         (
             !entry.isr.contains(id),

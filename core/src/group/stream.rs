@@ -2,14 +2,14 @@
 //! processed.
 //!
 //! Events are sent in chunks. The connection requests the next chunk once it has accepted the
-//! previous chunk, but that does not prove that the client received it. The only proof is the event
-//! id that the client sends when it reconnects. With automatic commits, a record therefore counts
-//! as processed once a *later* chunk has been accepted. This shows that the connection was still
-//! alive after the record was sent.
+//! previous one, but that does not prove that the client received it. The only proof is the event
+//! id that the client sends when it reconnects. So automatic commits wait until a *later* chunk has
+//! been accepted, which shows that the connection outlived the record. Only then does the record
+//! count as processed.
 //!
-//! A client that reconnects resumes after its last event, regardless of the committed offset. The
-//! exception is when another consumer has committed an offset in the meantime. The stream then
-//! resumes after that offset, because other consumers have continued from there.
+//! A client that reconnects normally resumes after its last event, regardless of the committed
+//! offset. If another consumer has committed an offset meanwhile, the stream resumes after that
+//! offset instead.
 //!
 //! When a partition is being revoked, the stream stops reading it immediately. The stream then
 //! notifies the client, and commits the records that it has sent. The next request to the
@@ -37,14 +37,14 @@ pub struct Readable {
     pub partition: u32,
     /// The offset of the last processed record (−1 for none).
     pub committed: i64,
-    /// Whether the offset was set by a client other than this consumer.
+    /// Whether `committed` was set by a client other than this consumer.
     pub by_other: bool,
     /// Whether any offset has been committed for this partition. This can be true even if
     /// `committed` is −1, when a consumer committed its start position without processing a record.
     pub is_set: bool,
 }
 
-/// The change to a client's assignment that a coordinator's response caused.
+/// The change in a stream's assigned partitions after a response from the coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rebalanced {
     /// Newly assigned partitions.
@@ -62,8 +62,8 @@ struct Position {
     committed: i64,
     /// Whether the start offset must be committed even though no record was processed.
     keep: bool,
-    /// The offset of the last record that the client claimed to have received when it reconnected.
-    /// The offset does not count as processed until the partition is known to contain that record.
+    /// The offset of the last received record, as the client reported when it reconnected. It does
+    /// not count as processed until the partition is known to contain that record.
     claimed: Option<i64>,
     /// The last record that counts as processed. It may not be committed yet.
     finished: i64,
@@ -199,10 +199,9 @@ impl Stream {
     }
 
     /// Returns the member epoch and the owned partitions, to be sent to the coordinator. Returns
-    /// `None` before the first join, and sending `None` starts a new membership.
+    /// `None` before the first join. The coordinator treats `None` as a new member.
     ///
-    /// As a side effect, the stream releases each revoked partition if the client has been notified
-    /// of the revocation.
+    /// Also releases each revoked partition whose revocation has been sent to the client.
     pub fn held(&mut self) -> Option<Held> {
         self.places.retain(|_, place| place.leaving != Some(true));
         let owned = self.places.keys().copied().collect();
@@ -298,10 +297,9 @@ impl Stream {
 
     /// Sets `from` as the start offset of a partition that [`Self::unplaced`] returned.
     ///
-    /// If `keep` is true, all earlier records count as processed, so the start offset is committed.
-    /// Another member that takes over before any record is processed then starts at the same
-    /// offset. Set `keep` if `from` was resolved from a position that moves over time, such as the
-    /// end of the log.
+    /// If `keep` is true, the start offset is committed, and all earlier records count as
+    /// processed. A member that takes over the partition then starts at the same offset. Set `keep`
+    /// if `from` stands for something that moves over time, such as the end of the log.
     pub fn begin(&mut self, partition: u32, from: Offset, keep: bool) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);
@@ -324,9 +322,9 @@ impl Stream {
 
     /// Records that the partition's offsets below `end` exist and are readable.
     ///
-    /// The offset that the client reported when it reconnected counts as processed only once it is
-    /// below `end`. If an offset beyond the end of the log were committed, the group could skip
-    /// records that are published later.
+    /// A client that reconnects reports the last offset that it received. That offset counts as
+    /// processed only once it is below `end`. Committing an offset beyond the log end could make
+    /// the group skip records that are published later.
     pub fn readable(&mut self, partition: u32, end: Offset) {
         if let Some(place) = self.places.get_mut(&partition)
             && let Some(offset) = place.claimed.filter(|offset| behind(*offset) <= end)

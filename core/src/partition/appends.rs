@@ -23,7 +23,8 @@ pub(super) struct Gathered {
     is_urgent: bool,
 }
 
-/// The size in bytes from which a batch is compressed. Compressing smaller batches saves no space.
+/// The minimum size of a batch that is compressed, in bytes. Compressing smaller batches saves no
+/// space.
 const COMPRESSED_FROM_BYTES: usize = 400;
 
 /// One publisher's records.
@@ -157,8 +158,8 @@ impl Replicas {
     }
 
     /// Appends the collected publishes of every partition that is not busy with a previous batch
-    /// (see `is_busy`). Adds the new batches to the next disk write, and schedules them to be sent
-    /// to the followers. Must be called after any event that can make a partition stop being busy.
+    /// (see `is_busy`). Adds the new batches to the next disk write, and schedules their
+    /// replication. Call this whenever a partition may have stopped being busy.
     pub(super) fn place_gathered(&mut self) {
         let idle: Vec<_> = self
             .gathered
@@ -191,9 +192,9 @@ impl Replicas {
         self.replicas.get(&partition).map(|replica| replica.log.end)
     }
 
-    /// Appends a partition's collected publishes to its log, except duplicates and publishes that
-    /// are rejected. They are checked one by one in order, because each check depends on the
-    /// publishes before it.
+    /// Appends a partition's collected publishes to its log, skipping duplicates and rejected
+    /// publishes. The publishes are checked in order, because each check depends on the earlier
+    /// ones.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
         let mut group = Group::default();
         for append in appends {
@@ -252,8 +253,8 @@ impl Replicas {
         Decision::Place
     }
 
-    /// Acknowledges a duplicate once the original records are as durable as its `acks` setting
-    /// requires.
+    /// Acknowledges a duplicate append once the original records are as durable as the duplicate's
+    /// `acks` setting requires.
     fn acknowledge_duplicate(
         &mut self,
         partition: TopicPartition,
@@ -365,8 +366,9 @@ impl Replicas {
             write.receipts.push(stored);
         }
 
-        // Newly published bytes do not count against the replication throttle. Credit them to the
-        // link of each throttled follower, so that the follower can copy them without delay.
+        // Newly published bytes do not count against the throttle for followers that are catching
+        // up. Add them to each throttled follower's allowance, so that it can copy them without
+        // delay.
         self.published_at = Some(self.now);
         for id in leading.followers.keys() {
             if leading.is_throttled(*id) {

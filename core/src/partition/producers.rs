@@ -70,9 +70,9 @@ struct IdleProducer {
     last_use: LastUse,
 }
 
-/// A sort key that orders the producers of all partitions by their last batch. It consists of the
-/// write that appended the batch (`None` if the batch was loaded from disk) and the batch's
-/// timestamp.
+/// A sort key that orders producers by how recently they appended, across all partitions. It holds
+/// the disk write of the producer's last batch, and that batch's timestamp. The write is `None` if
+/// the batch was loaded from disk.
 pub(super) type LastUse = (Option<WriteId>, i64);
 
 /// All idempotent producers of one log.
@@ -245,10 +245,11 @@ impl Producers {
     /// `log_start` is the log's first offset.
     ///
     /// A higher epoch starts a new sequence and fences the lower epochs. An HTTP producer may start
-    /// with any sequence number. A Kafka producer must start with 0, because it has several batches
-    /// in flight. If its first batch were rejected, its second batch would otherwise be accepted as
-    /// the start of the sequence. As an exception, an unknown Kafka producer may start with any
-    /// number if this replica may have forgotten the producer.
+    /// with any sequence number.
+    ///
+    /// A Kafka producer must start with 0. It has several batches in flight, and if the first is
+    /// rejected, the second must not start the sequence. The exception is a producer that this
+    /// replica may have forgotten, which may start with any number.
     pub(super) fn check(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
         let start_sequence = || {
             if producer.is_kafka() && producer.first_sequence != 0 {
@@ -294,17 +295,19 @@ impl Producers {
         match self.find_original(producer, count, expected) {
             Some(original) => Verdict::Duplicate(original),
             // The original batch is no longer tracked, so it is unknown whether these records were
-            // stored. Do not return `Duplicate` to a Kafka producer: older brokers would forward it
-            // as Kafka's duplicate sequence error, which clients treat as success.
+            // stored. A Kafka producer must not get `AppendError::Duplicate`. An older broker that
+            // relays the response would convert it to Kafka's duplicate sequence error, which
+            // clients treat as success.
             None if producer.is_kafka() => Verdict::Refused(AppendError::OutOfOrder { expected }),
             None => Verdict::Refused(AppendError::Duplicate),
         }
     }
 
     /// Finds where a retried batch of `count` records was originally stored. Returns `None` unless
-    /// a single tracked batch of the same producer epoch contains all these records. Sequence
-    /// numbers can wrap around, so they are compared by their distance from `expected`, the
-    /// producer's next sequence number.
+    /// one tracked batch of the same producer epoch contains all of them.
+    ///
+    /// `expected` is the producer's next sequence number. Sequence numbers can wrap around, so they
+    /// are compared by their distance from `expected`.
     fn find_original(&self, producer: Producer, count: u32, expected: u64) -> Option<Original> {
         let start = producer.ahead(producer.first_sequence, expected);
         let end = start + i64::from(count);

@@ -333,8 +333,8 @@ impl World {
                 None => {}
             }
             if let (None, None, Some(controller)) = (asked, created, world.controller()) {
-                // Use a new topic id for each attempt. Once the creation of an id has been
-                // rejected, no topic with that id may ever exist.
+                // Use a new topic id for each attempt. An id whose creation was rejected must never
+                // become the id of a topic.
                 let command = world.new_topic(name, partitions, factor, min_isr);
                 asked = world.admin(controller, command);
             }
@@ -520,10 +520,9 @@ impl World {
         }
     }
 
-    /// Returns the peers that a broker knows after the faults end, which are the same peers that it
-    /// knew before. If an incorrect discovery response made the broker forget a peer, that peer
-    /// stays forgotten. The cluster therefore recovers only if brokers merge peer lists instead of
-    /// replacing them.
+    /// Returns the peers that a broker knows after the faults end. Ending the faults restores no
+    /// peer that a wrong discovery response made the broker forget. The cluster therefore recovers
+    /// only if brokers merge peer lists instead of replacing them.
     fn known_after_healing(&self, id: BrokerId) -> std::collections::BTreeSet<BrokerId> {
         self.network.known.get(&id).cloned().unwrap_or_default()
     }
@@ -593,7 +592,8 @@ impl World {
     }
 
     /// Returns whether a partition has no in-sync replica left because volumes were lost. This can
-    /// happen to a topic that was created on a lost volume before the loss was detected.
+    /// happen if its replicas were assigned to a broker whose volume was already lost, before the
+    /// controller detected that.
     fn is_lost(&self, entry: &PartitionEntry, min_isr: u32) -> bool {
         entry.isr.is_empty() && self.volumes_lost >= min_isr.max(1)
     }

@@ -415,7 +415,7 @@ fn of_administrators() -> Vec<Operation> {
     ]
 }
 
-/// The operations of work queues.
+/// Returns the work queue operations to test.
 fn of_workers() -> Vec<Operation> {
     let read = Some(("read", ""));
     let manage = Some(("manage", ""));
@@ -477,7 +477,7 @@ fn of_workers() -> Vec<Operation> {
     ]
 }
 
-/// The operations of backups.
+/// Returns the backup operations to test.
 fn of_backups() -> Vec<Operation> {
     let import = Some(("manage+publish", ""));
     let progress = Some(("manage+publish+read", ""));

@@ -17,9 +17,9 @@ pub(super) struct Position {
     pub(super) offset: Offset,
     /// The end offset of each partition when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
-    /// The number of dead letters after this position that this redrive has already published and
-    /// counted. A redrive that finds an unfinished step of another redrive request completes that
-    /// step first. The dead letters of that step can lie after this position.
+    /// The number of dead letters after this cursor that this redrive has already published and
+    /// counted. This is nonzero if the redrive first had to finish work that an earlier redrive
+    /// request left incomplete. That work can include dead letters after the cursor.
     #[serde(default)]
     pub(super) counted_ahead: u64,
 }

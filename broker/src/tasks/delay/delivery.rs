@@ -20,7 +20,7 @@ const PUBLISH: Duration = Duration::from_secs(10);
 /// records.
 const DONE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Due records that are to be published.
+/// One delivery of delayed records that are due.
 pub(super) struct Delivery {
     pub(super) service: Service,
     /// The partition of the internal topic that holds the records, and its leader epoch.
@@ -65,9 +65,9 @@ impl Delivery {
             .sum();
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
-            // This broker's image does not have the target topic. Either the topic was deleted, or
-            // the image is too old to contain it. The image may be too old if all the records were
-            // accepted under a newer image. In that case, fail so that the delivery is retried.
+            // This broker's image lacks the target topic. The topic was either deleted, or created
+            // after this image. The latter is possible only if all the records were accepted under
+            // a newer image. In that case, fail so that the delivery is retried.
             if waiting
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)
@@ -78,9 +78,9 @@ impl Delivery {
             tracing::info!(topic = %claim.to.topic, records, "delayed records were dropped: their topic is deleted");
             return Ok(None);
         };
-        // Publish only while this broker still leads the internal topic's partition. A new leader
-        // may already have delivered these records. The target partition detects such duplicates by
-        // their producer id, but it may have forgotten that id if the leader changed long ago.
+        // Publish only while this broker still leads the partition of `__later`. A new leader may
+        // already have delivered these records. The target partition detects duplicates by their
+        // producer id, but may have forgotten that id if the leader changed long ago.
         if term.is_cancelled() || !broker.leads(led.0, led.1).await {
             return Err(Outcome::Failed);
         }
@@ -107,9 +107,9 @@ impl Delivery {
         }))
     }
 
-    /// Marks the records as done in the internal topic, and keeps retrying while this broker leads
-    /// the partition. If the leader changes first, the new leader finds the delivery's intent
-    /// record in the log and finishes the delivery.
+    /// Marks the records as done in `__later`, and keeps retrying while this broker leads that
+    /// partition. If the leader changes first, the new leader finds this delivery recorded as
+    /// unfinished in the log, and completes it.
     async fn log_done(&self, stored: Option<Stored>) {
         let Self {
             service,

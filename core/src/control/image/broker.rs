@@ -38,10 +38,10 @@ pub struct BrokerEntry {
     /// with that volume again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// Whether the broker has been restarted without being upgraded: every process that has run on
-    /// its volume supported the same feature levels. Such a broker has no upgrade to roll back, so
-    /// the cluster may raise its feature level sooner. Controllers of older releases drop this
-    /// field, which only delays raising the level.
+    /// Whether the broker has been restarted, and every process on its volume has supported the
+    /// same feature levels. Such a broker has no upgrade to roll back, so the cluster may raise its
+    /// feature level sooner. Controllers of older releases drop this field, which only delays
+    /// raising the level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }
@@ -53,8 +53,8 @@ impl BrokerEntry {
         self.versions.1 >= feature.level()
     }
 
-    /// Returns whether the broker is known never to have been upgraded on this volume, so that
-    /// there is no upgrade to roll back.
+    /// Returns whether the broker is known to have never been upgraded on this volume. Such a
+    /// broker has no upgrade that might be rolled back.
     pub fn was_never_upgraded(&self) -> bool {
         self.boot <= 1 || self.same_versions
     }

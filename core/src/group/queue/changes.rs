@@ -8,9 +8,9 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The maximum number of error texts in each of the lists `dying` and `errors` of one log record.
-/// Without this limit, the errors of all open jobs might not fit in a batch, because JSON escaping
-/// can make each text 1.5 KiB long.
+/// The maximum number of error messages in a log record's `dying` list, and likewise in its
+/// `errors` list. JSON escaping can make a message 1.5 KiB long, so the messages of all open jobs
+/// might not fit in one batch.
 const ERRORS_PER_RECORD: usize = 250;
 
 /// The value of a `q/<group>/<topic id>/<partition>` record. Remaining wait times are stored as
@@ -21,12 +21,12 @@ pub(in crate::group) struct Changes {
     /// Whether this record holds the full state and replaces all earlier records.
     #[serde(rename = "all", skip_serializing_if = "std::ops::Not::not")]
     whole: bool,
-    /// The delivery number of the queue's most recent delivery of a job. Each delivery gets a new,
-    /// higher number. Set only in a record that holds the full state. In other records, the
-    /// delivery numbers of the listed jobs imply it.
+    /// The number of the queue's most recent job delivery. Each delivery gets a new, higher number.
+    /// Set only in a record that holds the full state. Other records imply it through the delivery
+    /// numbers of their jobs.
     #[serde(rename = "n", skip_serializing_if = "Option::is_none")]
     deliveries: Option<u64>,
-    /// The delivery number of the queue's first delivery of a job. Set only in a record that holds
+    /// The number of the first job delivery that this queue made. Set only in a record that holds
     /// the full state. Brokers of older versions ignore this field and `skipped`.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
@@ -42,8 +42,7 @@ pub(in crate::group) struct Changes {
     #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
     out: Vec<(Offset, u64, u64, u32)>,
     /// Jobs waiting for a retry. Each tuple holds the offset, the delivery number, the number of
-    /// attempts, the remaining wait in milliseconds, and whether the job must be redelivered in a
-    /// response without other jobs.
+    /// attempts, the remaining wait in milliseconds, and whether the job must be redelivered alone.
     #[serde(rename = "w", skip_serializing_if = "Vec::is_empty")]
     waiting: Vec<(Offset, u64, u32, u64, bool)>,
     /// Jobs waiting to be dead-lettered. Each tuple holds the offset, the delivery number, the
@@ -230,9 +229,9 @@ impl Queue {
             }
         }
 
-        // Some error messages of a full-state record are stored in follow-up records, and the
-        // coordinator may have failed before it wrote those. So if a job has no error message now,
-        // restore the message that it had before this full-state record.
+        // A full-state record may leave some of its error messages to follow-up records. The
+        // coordinator may have failed before writing those. So a job that has no message now keeps
+        // the one that it had before this record.
         for (offset, earlier) in before {
             if let Some(open) = self
                 .open
@@ -252,8 +251,8 @@ impl Queue {
         self.seen = self.floor;
     }
 
-    /// Replaces an open job with its logged state. Its error is kept, because errors are logged
-    /// separately.
+    /// Replaces an open job with its logged state. The job keeps its current error message, because
+    /// error messages are logged separately.
     fn restore(&mut self, offset: Offset, mut job: Open) {
         self.deliveries = self.deliveries.max(job.delivery);
         let first = self.first_delivery.get_or_insert(job.delivery);

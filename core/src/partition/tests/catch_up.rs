@@ -113,8 +113,8 @@ fn most_publishes_do_not_wait_for_a_follower_that_catches_up() {
         }
     });
     waits.sort_unstable();
-    // A publish takes 1 ms on an idle link. Despite the catch-up, two thirds of the publishes must
-    // take at most 2 ms.
+    // A publish takes 1 ms on an idle link. While broker 3 catches up over the same link, two
+    // thirds of the publishes must still take at most 2 ms.
     assert!(waits[waits.len() * 2 / 3] <= 2, "{waits:?}");
     assert!(took < 6 * FULL_SPEED_MS, "{took} ms");
 }
@@ -127,9 +127,8 @@ fn a_follower_catches_up_although_publishers_use_most_of_its_link() {
             world.publish(1, batch.clone(), Acks::Leader);
         }
     });
-    // Allow the catch-up six times its full-speed duration, because it is throttled. The publishes
-    // use three fifths of the link's bandwidth, which leaves two fifths for the backlog. Therefore
-    // multiply that limit by 5/2.
+    // The throttle may make the catch-up take six times as long as at full speed. Only two fifths
+    // of the link's bandwidth is left by the publishes, so multiply that limit by 5/2.
     assert!(took < 6 * FULL_SPEED_MS * 5 / 2, "{took} ms");
 }
 

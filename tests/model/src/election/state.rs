@@ -43,7 +43,8 @@ pub enum Role {
     },
 }
 
-/// What is on a volume, and the role of its process.
+/// One voter in the model: the election state stored on its volume, and the current role of its
+/// process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voter {
     /// The highest controller epoch in which this voter has made a promise.
@@ -83,8 +84,8 @@ pub enum Message {
         from: Volume,
         image: Image,
     },
-    /// A voter has accepted `image`. The receiver looks only at the image's epoch and length, and
-    /// not at its content.
+    /// A voter has accepted `image`. The receiver uses only the image's epoch and its number of
+    /// changes, and ignores what they contain.
     Accepted { from: Volume, to: u8, image: Image },
 }
 

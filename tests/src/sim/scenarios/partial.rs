@@ -34,8 +34,8 @@ fn run_under_load(
     Ok(())
 }
 
-/// Checks that publishes are acknowledged quickly for 40 seconds. That is long enough for the check
-/// to fail if the partition's leadership moves back to a faulty broker.
+/// Checks that, over 40 seconds, every publish is acknowledged quickly. That period is long enough
+/// to detect leadership moving back to a faulty broker.
 fn stays_fast(world: &mut World, partition: TopicPartition) -> Flow {
     for _ in 0..20 {
         world.publish_acked(partition, FAST_MS)?;

@@ -123,9 +123,9 @@ pub(super) fn corrupt_volume_has_the_only_replica(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The catalog on one voter's volume is corrupt. A second voter loses its volume, and the
-/// controller has not noticed that loss yet. The first voter must not discard its corrupt volume,
-/// because a majority of the voters would then have lost their election state.
+/// One voter's catalog is corrupt. A second voter loses its volume, and the controller has not
+/// noticed yet. The first voter must keep its corrupt volume. Otherwise a majority of the voters
+/// would have lost their election state.
 pub(super) fn corrupt_volume_has_a_needed_vote(world: &mut World) -> Flow {
     let cast = cast(world)?;
     find_corrupt_catalog(world, cast.leader)?;
