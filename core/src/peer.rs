@@ -94,9 +94,9 @@ pub enum Request {
     /// Searches the given range of committed offsets in the receiver's replica for a record by
     /// timestamp. Returns an optional [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
-    /// Searches partitions for the newest record with a key. The request body holds the key.
-    /// Returns the record's position as a [`crate::lookup::Located`], if there is such a record.
-    /// Needs `Feature::KeyLookup`.
+    /// Searches partitions for the newest record with the key that the request body holds. Returns
+    /// the record's location as a [`crate::lookup::Located`], if there is such a record. Needs
+    /// `Feature::KeyLookup`.
     LookUp {
         /// The topic to search, which is a compacted topic.
         topic: TopicId,
@@ -109,7 +109,7 @@ pub enum Request {
     /// header. Its body is an uncompressed batch that contains the record.
     ReadRecord(TopicPartition, Offset),
     /// Returns the approximate total size in bytes of the given offset ranges in the receiver's
-    /// replicas. The second field is a number of bytes at which the receiver may stop counting.
+    /// replicas. The receiver may stop counting once the total reaches the second field.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
     /// Searches the receiver's in-sync replicas for an idempotency key. The receiver first waits
     /// until it has applied the given version of the cluster metadata. Returns an optional
@@ -157,16 +157,16 @@ pub struct Fetch {
     /// How long to wait, in milliseconds, until one of the partitions has a record to read or gets
     /// a new leader. Applies only if `bytes_max` is 0, which requests only watermarks.
     pub wait_ms: u64,
-    /// Whether the read must include all writes that the leader has acknowledged. A follower may be
-    /// behind the leader. If this flag is set and the read would reach the end of the follower's
-    /// replica, the follower first catches up with those writes.
+    /// Whether the read must include all writes that the leader has acknowledged. If it is set, a
+    /// follower catches up with those writes before it serves a read that reaches the end of its
+    /// replica.
     pub newest: bool,
     /// Whether the reader needs batches exactly as they are stored. Such a reader also handles
     /// out-of-range offsets itself. If this flag is set, a follower serves only offsets that it
     /// knows to be committed.
     pub exact: bool,
-    /// The isolation level, which applies only if `exact` is set. Without `exact`, the reader gets
-    /// only non-transactional records and records of committed transactions.
+    /// The isolation level, which applies only if `exact` is set. Without `exact`, the reader never
+    /// gets records of open or aborted transactions.
     #[serde(default)]
     pub isolation: Isolation,
 }
@@ -335,8 +335,8 @@ pub enum TopicChange {
     Reassign(Vec<(u32, Vec<BrokerId>)>),
     /// Cancels the topic's reassignments.
     CancelMoves,
-    /// Lets rebalances move the topic's partitions again, after they were moved or their leaders
-    /// were elected manually.
+    /// Unpins the topic's partitions, so that rebalances may move them again. A manual move or a
+    /// manual leader election pins a partition.
     Unpin,
     /// Elects a leader for one or all of the topic's partitions.
     Elect {

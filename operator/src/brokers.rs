@@ -46,8 +46,8 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
 const GROUPS_AT_ONCE: usize = 8;
 /// The maximum number of groups to request in one call of `Brokers::groups`.
 const GROUPS_MAX: usize = 1_000;
-/// The time limit for requesting the status of all groups. Without this limit, each group whose
-/// coordinator is unavailable would add the time that a request takes to exhaust its retries.
+/// The time limit for requesting the status of all groups. Without it, the retries for groups with
+/// an unavailable coordinator would add up to a long delay.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(30);
 
 struct Ask {
@@ -76,7 +76,7 @@ impl Brokers {
         Self { client, asks }
     }
 
-    /// Returns the brokers' view of a topic, read after this call began.
+    /// Returns the brokers' view of a topic. The view is never older than the start of this call.
     ///
     /// # Errors
     /// Fails if no broker responds. Such a failure is cached briefly, so calls that follow soon
@@ -188,8 +188,8 @@ impl Brokers {
     /// Same as [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
         // Check that `owner` really owns the topic, because the brokers also accept the change
-        // below if the topic has no owner. Without this check, an object that was not allowed to
-        // adopt an unowned topic could still assign that topic to the object's namespace.
+        // below for an unowned topic. An object that may not adopt such a topic could otherwise
+        // still assign the topic to its own namespace.
         if self
             .observe(topic)
             .await?
@@ -431,8 +431,8 @@ impl Looker {
 
     async fn ask_cluster(&self) -> Result<Observed, CallError> {
         let list = self.client.admin().brokers().await?;
-        // Learn the brokers' individual addresses. A load-balanced address reaches all brokers, but
-        // may also route to a broker that has just failed.
+        // Learn the brokers' individual addresses, so that the client can avoid a failed broker. A
+        // load-balanced address may still route to a broker that has just failed.
         self.client
             .transport()
             .learn(list.brokers.iter().map(|broker| &broker.api_base));

@@ -3,9 +3,9 @@
 //! resync interval.
 //!
 //! Each broker reports its own view of the cluster. The operator listens to two brokers at once,
-//! over connections called lanes. One broker is not enough, because a machine that fails does not
-//! close its connections. The failed broker's feed would just be silent for a while, and the
-//! operator would miss the events about that failure, which matter most.
+//! over connections called lanes. A failed machine does not close its connections, so its feed just
+//! goes silent for a while. With a single lane, the operator would miss the events about that
+//! failure, which matter most.
 
 use crate::metrics::Metrics;
 use pubsub_client::Client;

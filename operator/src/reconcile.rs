@@ -1,8 +1,8 @@
-//! Reconciles one `Topic` object once, which is called a pass. A pass observes the brokers, plans a
-//! change, applies it, observes the brokers again, and writes the object's status.
+//! One reconciliation (a pass) of one `Topic` object. A pass observes the brokers, plans a change,
+//! applies it, observes the brokers again, and writes the object's status.
 //!
-//! The only state that is kept between passes is timestamps. A pass continues any unfinished work
-//! that it finds, even if another operator began that work. Every step is idempotent.
+//! Only timestamps are kept between passes. A pass continues any unfinished work that it finds,
+//! even if another operator began that work. Every step is idempotent.
 
 mod apply;
 mod definition;
@@ -32,8 +32,8 @@ use tracing::{debug, info, warn};
 
 /// The minimum interval between status writes that only update a topic's counters.
 const COUNTERS_INTERVAL: Duration = Duration::from_secs(30);
-/// If only the `lastObserved` time of a status has changed, the status is rewritten once the stored
-/// time is about this old.
+/// How old the stored `lastObserved` time may get before a status is rewritten, if nothing else in
+/// the status has changed. The limit is approximate.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 /// The timeout for one reconciliation of an object. Without it, an API server that hangs would
 /// block the object forever.
@@ -54,8 +54,8 @@ pub struct Context {
     pub topic_is_ready: Notify,
     /// The tenants; `None` until they have been listed.
     pub tenancy: watch::Sender<Option<Arc<Tenancy>>>,
-    /// The id of the cluster whose brokers the operator manages; `None` if it manages none, or has
-    /// not seen them yet.
+    /// The id of the cluster whose brokers the operator manages. `None` if the operator does not
+    /// manage brokers, or has not reached them yet.
     pub cluster_id: watch::Sender<Option<String>>,
 }
 
@@ -72,8 +72,8 @@ pub struct Job {
     /// The oldest object in another namespace that declares the same topic.
     pub foreign_rival: Option<Owner>,
     /// The object that takes over the topic and its records if this object is deleted. It is the
-    /// oldest other object that declares the same topic, is not being deleted, and is in a
-    /// namespace that may own the topic.
+    /// oldest other eligible object that declares the same topic. An object is eligible if it is
+    /// not being deleted and its namespace may own the topic.
     pub heir: Option<Owner>,
     /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
     /// known to have no groups, the count is zero.
@@ -286,8 +286,8 @@ impl Pass<'_> {
         )
     }
 
-    /// Returns this topic's dead-letter topic or, if this topic is itself a dead-letter topic, its
-    /// source topic. Returns `None` if that topic does not exist.
+    /// Returns this topic's dead-letter topic. If this topic is itself a dead-letter topic, returns
+    /// its source topic instead. Returns `None` if the other topic does not exist.
     async fn companion(&self) -> Result<Option<TopicDescription>, CallError> {
         let Some(name) = namespaces::companion(&self.name) else {
             return Ok(None);
@@ -334,8 +334,9 @@ impl Pass<'_> {
     /// Makes the brokers match the spec of an object that is not being deleted.
     async fn apply_spec(&mut self) -> Result<Found, kube::Error> {
         // Set the finalizer before contacting the brokers, because the object may be deleted while
-        // the brokers are unavailable. An object that has a topic can lack the finalizer if the
-        // `release` command removed it, or if the deletion policy has just changed from `Retain`.
+        // they are unavailable. An object can have a topic but no finalizer in two cases. The
+        // `release` command removed the finalizer, or the deletion policy has just changed from
+        // `Retain`.
         if departure::may_leave_a_topic(&self.topic) {
             self.set_finalizer(true).await?;
         }
@@ -361,9 +362,9 @@ impl Pass<'_> {
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
         debug!(topic = %self.me, ?plan, "planned");
 
-        // If the cluster has no controller, the observation may be stale, so end the pass unless
-        // there is a change to send. Sending a change is safe, because the brokers apply it only if
-        // they elect a controller before the request times out.
+        // Without a controller, the observation may be stale, so end the pass unless there is a
+        // change to send. Sending a change is safe, because only a controller can apply it. The
+        // request times out if none is elected.
         let sends_change =
             matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
         if !observed.controller && !sends_change {
@@ -414,8 +415,8 @@ impl Pass<'_> {
         Found::new(outcome, Again::Resync)
     }
 
-    /// Checks whether the brokers have applied the change that was just requested. `failure` is the
-    /// request's outcome if it failed.
+    /// Checks whether the brokers have applied the change that was just requested. If the request
+    /// failed, `failure` is the result to report unless the change was applied anyway.
     async fn verify_change(&mut self, claim: &Claim, failure: Option<Found>) -> Found {
         let observed = match self.observe().await {
             Ok(observed) => observed,

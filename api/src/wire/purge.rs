@@ -64,7 +64,7 @@ pub struct Purged {
 }
 
 impl Purged {
-    /// Returns the response for these partitions and their log starts.
+    /// Creates the response from the log start of each purged partition.
     pub fn new(topic: impl Into<String>, log_starts: &[(u32, Offset)]) -> Self {
         let partitions = log_starts
             .iter()

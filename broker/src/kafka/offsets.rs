@@ -95,9 +95,9 @@ impl Conversation {
 
 /// Returns the result for one partition of a `ListOffsets` request of version `v`.
 ///
-/// `only_here` is `true` for clients that can reach every broker. It is `false` for clients of the
-/// outside port, which can reach only one address. Responses to those clients contain no leader
-/// epoch.
+/// If `only_here` is true, this broker must be the partition's leader. It is false for clients of
+/// the outside listener, because they can reach only one address. Responses to those clients
+/// contain no leader epoch.
 pub(crate) async fn listed(
     service: &Service,
     cx: &Context,
@@ -132,9 +132,9 @@ async fn look_up(
     only_here: bool,
 ) -> Result<Option<(Offset, Option<i64>, LeaderEpoch)>, Code> {
     let ends = view.ends();
-    // A new leader's high watermark may at first be lower than the previous leader's. Until it has
-    // caught up, the new leader does not know up to which offset consumers have already read, so it
-    // must not report an end offset (KIP-207).
+    // A new leader's high watermark may at first be lower than the previous leader's. Consumers may
+    // already have read past it. The new leader must therefore not report an end offset until its
+    // high watermark has caught up (KIP-207).
     let knows_end = ends.high_watermark >= ends.acked_end;
     match spec {
         OffsetSpec::Earliest if only_here => {

@@ -37,9 +37,8 @@ pub(super) struct Producing {
     /// rejected as too large.
     ///
     /// The client splits the rejected batch and resends it. Later batches that are already in
-    /// flight must not be appended before it. The log's sequence check does not always prevent
-    /// that: if the log may have discarded the state of some producers, it lets an unknown producer
-    /// start at any sequence number.
+    /// flight must not be appended first. The log's sequence check does not always prevent that. A
+    /// log that may have forgotten producers lets an unknown producer start at any sequence number.
     too_large: HashMap<TopicPartition, Producer>,
     unverified: Unverified,
     confirmed: Confirmed,
@@ -214,8 +213,8 @@ impl Conversation {
         })
     }
 
-    /// Validates a batch. Also rejects the batch if the same producer's first batch was rejected as
-    /// too large and has not been resent yet, so that records stay in order.
+    /// Validates a batch. If the producer's first batch was rejected as too large, also rejects its
+    /// later batches until the first has been resent. That keeps the records in order.
     async fn check_batch(
         &mut self,
         topic: &Topic,

@@ -27,9 +27,9 @@ use tokio::time::Instant;
 
 /// The interval between control events. A control event informs the client of its current offsets.
 const CONTROL_EVERY: Duration = Duration::from_millis(5_000);
-/// A shorter interval between control events, which is used instead of `CONTROL_EVERY` while sent
-/// records are waiting to be committed automatically. A record counts as processed only after the
-/// client's connection has accepted a later event, so sending that event sooner speeds up the
+/// The interval between control events while sent records are waiting to be committed
+/// automatically. A record counts as processed only after the client's connection has accepted a
+/// later event. Sending the next control event sooner than `CONTROL_EVERY` therefore speeds up the
 /// commit.
 const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
@@ -108,9 +108,9 @@ impl Follower {
                 topic: topic.id,
                 partition,
             };
-            // Reject a start offset that is far past the end of the log. An offset that would be
-            // acceptable even for an empty log is acceptable for any log, so the log end need not
-            // be looked up in that case.
+            // Reject a start offset that is far past the end of the log. Look up the log end only
+            // if the offset would be too far for an empty log. A smaller offset is acceptable for
+            // any log.
             if is_beyond(offset, 0) {
                 let end = service.end_of(&topic, tp).await?;
                 if is_beyond(offset, end) {

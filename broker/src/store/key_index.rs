@@ -2,8 +2,8 @@
 //! newest record.
 //!
 //! The index is built by reading the logs, and is not updated as part of a commit. New entries
-//! collect in memory, and one background task saves them in sorted order. A lookup indexes any
-//! remaining records at the end of the log itself, so it never has to wait for the background task.
+//! collect in memory, and one background task saves them in sorted order. A lookup never waits for
+//! that task. If the end of the log is not indexed yet, the lookup indexes those records.
 
 mod file;
 mod upkeep;
@@ -23,12 +23,12 @@ use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
 
-/// Identifies the format of the index file. This value is hashed with the index's secret key to
-/// form the file's check value, so changing it makes brokers rebuild their indexes.
+/// Identifies the format of the index file. The file stores a keyed hash of this value, so changing
+/// the value makes brokers rebuild their indexes.
 const FORMAT: &[u8] = b"key index 2";
-/// If an index is at most this many offsets behind its log, it may add entries until the unsaved
-/// entries use twice the usual memory limit. An index that is further behind, such as an index that
-/// is being rebuilt, must stop at the usual limit.
+/// An index that is at most this many offsets behind its log may use up to twice the usual memory
+/// limit for unsaved entries. An index that is further behind, for example during a rebuild, must
+/// stop at the usual limit.
 const NEAR_OFFSETS: u64 = 10_000;
 
 /// The key indexes of all replicas on one volume.
@@ -54,8 +54,8 @@ struct State {
 #[derive(Default)]
 struct Log {
     mark: Mark,
-    /// The position in the log up to which all entries have been saved to the file. `None` if
-    /// nothing of this index has been saved yet.
+    /// How far the log has been indexed in the index file. `None` if nothing of this index has been
+    /// saved yet.
     saved: Option<Progress>,
     unsaved: BTreeMap<Hash, Entry>,
     /// The value of the store's truncation counter when this index was last verified against the
@@ -147,8 +147,9 @@ impl KeyIndex {
     }
 
     /// Returns the state of a replica's index, and creates the index if the log has none. Also
-    /// returns whether the index is known to match the log. That is the case if the index was last
-    /// verified when the store's truncation counter had the value `truncations`.
+    /// returns whether the index is known to match the log. `truncations` is the current value of
+    /// the store's truncation counter. An existing index is known to match if it was last verified
+    /// at that value.
     pub(super) async fn begin(
         &self,
         partition: TopicPartition,
@@ -216,9 +217,9 @@ impl KeyIndex {
         self.state.lock().await.unsaved < most
     }
 
-    /// Adds `batches` to a replica's index. `from` is the state of the index that the batches
-    /// continue from. Does nothing if another caller has advanced the index in the meantime. This
-    /// call blocks the thread.
+    /// Adds `batches` to a replica's index. `from` is the state of the index when the batches were
+    /// read. Does nothing if another caller has advanced the index since. This call blocks the
+    /// thread.
     pub(super) fn add(
         &self,
         partition: TopicPartition,

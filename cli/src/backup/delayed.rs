@@ -5,9 +5,10 @@
 //! each target partition is saved. A record that was delivered below that offset is saved as part
 //! of the partition. Any other record is saved as pending.
 //!
-//! Delayed records wait in an internal topic. Each partition of that topic is read to its end, and
-//! then the end offsets of its target partitions are looked up. Reading then continues until the
-//! deliveries that were in flight have recorded their offsets in the target partitions.
+//! Delayed records wait in an internal topic, which also logs the offset at which each was
+//! delivered. The backup reads each partition of that topic to its end, and then looks up the end
+//! offsets of the target partitions. It then keeps reading until the deliveries that were in flight
+//! have been logged.
 
 use super::manifest::Manifest;
 use super::partition::Source;
@@ -24,12 +25,13 @@ use tokio::time::Instant;
 
 /// Maximum number of partitions whose end is requested concurrently.
 const ENDS_AT_ONCE: usize = 32;
-/// Maximum number of attempts to look up the end offsets of the target partitions. The lookup is
-/// repeated if the internal topic was trimmed past records that had not been read yet.
+/// Maximum number of attempts to look up the end offsets of the partitions that delayed records are
+/// due for. The lookup is repeated if the internal delay topic was trimmed before the backup had
+/// read the trimmed records.
 const ATTEMPTS_MAX: u32 = 5;
-/// How long a backup waits for deliveries of delayed records that are in flight. After this time,
-/// their records are saved as pending. If those records are also in the saved part of their target
-/// partition, they are restored twice.
+/// How long a backup waits for in-flight deliveries of delayed records to finish. After this time,
+/// the records are saved as pending. A record that is also in the saved part of its target
+/// partition is then restored twice.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -44,8 +46,8 @@ pub(super) struct Waiting {
     /// Whether the delivery of this batch to its target partition has begun and has not finished
     /// yet.
     is_claimed: bool,
-    /// Whether the batch was delivered too late to be in the saved part of its target partition,
-    /// that is, at or above the backup's end offset for that partition. Such a batch is saved as
+    /// Whether the batch was delivered at or above the backup's end offset for its target
+    /// partition. Such a batch is not in the saved part of the partition, so it is saved as
     /// pending.
     is_after_end: bool,
 }
@@ -54,9 +56,9 @@ pub(super) struct Waiting {
 /// failed.
 type Ends = BTreeMap<(usize, u32), Option<Offset>>;
 
-/// Copies the delayed records into `spool`, and stores in the manifest the offset up to which each
-/// of their target partitions must be saved. Returns the pending batches, sorted by topic,
-/// partition and due time.
+/// Copies the delayed records into `spool`, the backup's temporary storage. For each partition that
+/// the records are due for, stores in the manifest the offset up to which it must be saved. Returns
+/// the pending batches, sorted by topic, partition and due time.
 pub(super) async fn collect(
     client: &Client,
     manifest: &mut Manifest,
@@ -135,11 +137,11 @@ impl Reader<'_> {
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<Option<u64>, Failure> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
-            // The first range in `page.removed` is the trimmed beginning of the log. If that range
-            // extends past the cursor, some records were trimmed before this backup read them. Such
-            // a record may have stated the offset at which a delayed batch was delivered to its
-            // target partition. Without that offset, the backup cannot tell whether the batch lies
-            // below the partition's saved end offset, so the end offsets must be looked up again.
+            // The first range in `page.removed` is the trimmed beginning of the log. If it extends
+            // past the cursor, records were trimmed before this backup read them. One of them may
+            // have stated the offset at which a delayed batch was delivered. The backup then cannot
+            // tell whether that batch is below its partition's end offset, so look up the end
+            // offsets again.
             if page
                 .removed
                 .first()
@@ -211,10 +213,9 @@ impl Reader<'_> {
         one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
     }
 
-    /// Keeps reading the internal topic until every delivery that began before the end offsets were
-    /// looked up has finished, or until `DELIVERY_WAIT` has passed. Returns false if the end
-    /// offsets must be looked up again, because the internal topic was trimmed past unread records
-    /// in the meantime.
+    /// Keeps reading the internal topic until the deliveries in flight have finished, for at most
+    /// `DELIVERY_WAIT`. Call it after looking up the end offsets. Returns false if that lookup must
+    /// be repeated, because unread records of the internal topic were trimmed in the meantime.
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;

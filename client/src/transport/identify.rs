@@ -13,14 +13,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for fetching the list of brokers. The fetch runs after one of the caller's requests,
-/// and delays the return of that request's response.
+/// The timeout for fetching the list of brokers. The fetch runs after an ordinary request, and the
+/// caller gets that request's response only after the fetch has ended.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a broker reports about its cluster.
 struct Identified {
     identity: Identity,
-    /// Whether the broker rejects requests for other clusters.
+    /// Whether the broker rejects requests that carry the id of another cluster.
     enforced: bool,
     brokers: Vec<String>,
 }
@@ -90,9 +90,9 @@ impl Transport {
         let is_due = self.with_cluster(|cluster| {
             let is_wanted = match self.reach {
                 Reach::Discovers => true,
-                // With `Reach::Known`, fetch the list of brokers only if the client has already
-                // learned a broker address, for example from a response that named the leader. Such
-                // an address cannot be used until that fetch has returned the cluster id.
+                // With `Reach::Known`, fetch the list of brokers only if the client has learned a
+                // broker address, for example from a response that named the leader. The fetch also
+                // returns the cluster id, which the client needs before it can use such an address.
                 Reach::Known => cluster.version() > 0,
                 Reach::One => false,
             };

@@ -14,7 +14,8 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// Starts a draft from `base`. The resulting image gets the position `at`.
+    /// Starts a draft from `base`. `at` is the position (controller epoch and version) of the
+    /// resulting image.
     pub(crate) fn new(base: Arc<Image>, at: At) -> Self {
         Self {
             base,
@@ -24,13 +25,13 @@ impl Draft {
         }
     }
 
-    /// Returns the image with all operations applied so far. Once an operation has been added, the
-    /// image has the draft's position `at` instead of the base image's position.
+    /// Returns the image with all operations applied so far. Its position (controller epoch and
+    /// version) is that of the base image until the first operation is added, and `at` afterwards.
     pub(crate) fn image(&self) -> &Image {
         self.changed.as_ref().unwrap_or(&self.base)
     }
 
-    /// Returns the position, in the metadata history, of the image that this draft produces.
+    /// Returns the position (controller epoch and version) of the image that this draft produces.
     pub(crate) fn at(&self) -> At {
         self.at
     }

@@ -40,7 +40,7 @@ pub(super) struct Leading {
 }
 
 /// A publish that is waiting for its acknowledgement. It is acknowledged once all records below
-/// `end` are on disk, on the replicas that its `acks` setting requires.
+/// `end` are on disk. Its `acks` setting determines which replicas must have them.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) end: Offset,
@@ -88,9 +88,9 @@ impl Confirming {
 pub(super) struct IsrRequest {
     /// All requested members, with their broker epochs at the time of the request.
     pub(super) isr: Vec<(BrokerId, BrokerEpoch)>,
-    /// The brokers that this request would add to the ISR, plus those of any earlier requests with
-    /// the same `part_epoch`. The controller may still accept any one of these requests, so all
-    /// these brokers may become ISR members.
+    /// The brokers that this request would add to the ISR, plus those of earlier requests with the
+    /// same `part_epoch` (the version of the partition's metadata). The controller may still accept
+    /// any one of these requests, so any of these brokers may become an ISR member.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
     /// Whether the controller would reject this request, because a broker in `isr` has since
     /// restarted or been fenced (marked as unavailable).
@@ -221,8 +221,8 @@ impl Progress {
         }
     }
 
-    /// Drops the batches that were read from disk for the follower and that it has now
-    /// acknowledged. Returns `true` if this used up all the batches that were read.
+    /// Drops the batches that were read from disk for this follower, as far as the follower has
+    /// acknowledged them. Returns `true` if that used up all of those batches.
     pub(super) fn drop_loaded(&mut self) -> bool {
         let Load::Ready(batches) = &mut self.load else {
             return false;
@@ -242,10 +242,10 @@ impl Progress {
         used_up
     }
 
-    /// Updates an ISR member's lag timer after a response. `was_caught_up` means that the member
-    /// has reached the log end that the leader had when it sent the request. The timer is then
-    /// stopped if the member has also reached the current log end (`is_caught_up`), and is
-    /// restarted from zero otherwise.
+    /// Updates an ISR member's lag timer after a response. If the member has reached the leader's
+    /// current log end (`is_caught_up`), the timer stops. If it has reached only the log end as of
+    /// the request (`was_caught_up`), the timer restarts from zero. Otherwise the timer is
+    /// unchanged.
     pub(super) fn update_lag(&mut self, was_caught_up: bool, is_caught_up: bool, steady: u64) {
         if self.lag.is_some() && was_caught_up {
             self.lag = (!is_caught_up).then_some(Lag::running_since(steady));
@@ -305,9 +305,9 @@ impl Leading {
 
     /// Computes the new high watermark, which is never below the current one (R3).
     ///
-    /// It is the lowest log end among the ISR members and the replicas that the leader has
-    /// requested to add to the ISR. The next leader therefore holds all committed records, whether
-    /// or not the controller accepts that request.
+    /// It is the lowest log end among the ISR members, including any replicas that the leader has
+    /// asked to add. The next leader therefore holds all committed records, whether or not the
+    /// controller adds those replicas.
     ///
     /// The high watermark does not advance while the ISR has fewer than `min_isr` members. This
     /// ensures that a committed record survives the loss of `min_isr - 1` volumes (R1).
@@ -319,10 +319,10 @@ impl Leading {
             self.min_isr.max(1)
         };
 
-        // Advancing the high watermark also commits records from earlier leader epochs. After a
-        // restart, replicas compare their logs to choose a leader, and that comparison must know in
-        // which epoch those records were committed. So do not advance until this leader has stored
-        // on disk that its log is verified in the current epoch (R7).
+        // Advancing the high watermark also commits records from earlier leader epochs. When
+        // replicas compare their logs after a restart, they must know in which epoch those records
+        // were committed. The leader therefore first persists that its log is verified in the
+        // current epoch. Do not advance until that write has completed (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if isr_size < needed || is_verifying {
             return log.high_watermark;
@@ -427,8 +427,8 @@ impl Leading {
     }
 
     /// Returns whether the leader needs a response from a follower even if there is nothing new to
-    /// replicate. A response is needed to confirm leadership, or to show that a follower outside
-    /// the ISR is alive and may join.
+    /// replicate. The leader needs one to confirm its leadership. It also needs one to see that a
+    /// follower outside the ISR is alive and may join.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
         if self.needs_proof(id) {
             return true;
@@ -440,9 +440,9 @@ impl Leading {
         !self.isr.contains(&id) && self.followers.get(&id).is_some_and(is_overdue)
     }
 
-    /// Returns whether a follower's catch-up may be throttled. That is allowed only if no publish
-    /// depends on the follower: the follower is neither in the ISR nor being added, and the ISR has
-    /// enough live members without it.
+    /// Returns whether a follower's catch-up may be throttled, which is allowed only if no publish
+    /// depends on the follower. The follower must be outside the ISR, with no pending request to
+    /// add it. The ISR must also have at least `min_isr` live members.
     pub(super) fn is_throttled(&self, id: BrokerId) -> bool {
         !self.may_lead_next(id) && self.alive >= self.min_isr
     }
@@ -531,21 +531,22 @@ impl Leading {
     /// Updates the leader's ISR state from a new image. The image may show the outcome of a pending
     /// ISR change request, or show that the request can never succeed.
     ///
-    /// The controller accepts a request only if two conditions hold. The request's `part_epoch`
-    /// must match the image, and every broker that it adds must be active and registered with the
-    /// stated broker epoch. A request can wait in the controller's inbox for any length of time. So
-    /// the leader treats a broker that it requested to add as a possible ISR member until one of
-    /// the following happens:
+    /// The controller accepts a request only under two conditions. The request's `part_epoch` (the
+    /// version of the partition's metadata) must match the image. Each broker that it adds must be
+    /// active and registered with the stated broker epoch.
+    ///
+    /// A request can wait in the controller's inbox for any length of time. The leader therefore
+    /// treats each broker that it asked to add as a possible ISR member, until one of these
+    /// happens:
     ///
     /// - The image has a new `part_epoch`.
-    /// - The `part_epoch` is unchanged, but the broker has registered again. The unchanged
-    ///   `part_epoch` shows that no request has been applied yet. No request that adds the broker
-    ///   can be applied later, because broker epochs are never reused.
+    /// - The `part_epoch` is unchanged, but the broker has registered again. No request has been
+    ///   applied yet in that case. None that adds the broker can be applied later, because broker
+    ///   epochs are never reused.
     ///
-    /// It is not enough that the image shows the broker as fenced, because the controller may
-    /// unfence the broker before it reads the request. If the broker is fenced, the leader
-    /// withdraws its request by requesting the current ISR again. That advances `part_epoch`, which
-    /// invalidates all older requests.
+    /// It is not enough that the broker is fenced, because the controller may unfence it before
+    /// reading the request. In that case the leader withdraws its request by requesting the current
+    /// ISR again. That advances `part_epoch`, which invalidates all older requests.
     pub(super) fn learn(&mut self, entry: &PartitionEntry, min_isr: u32, image: &Image) {
         self.min_isr = min_isr;
         if entry.part_epoch != self.part_epoch {
@@ -605,10 +606,10 @@ impl Leading {
 /// leader epoch that does not exceed the request's `prev_epoch`. `end_offset` is where `epoch` ends
 /// in the follower's log.
 ///
-/// - If the leader also has records of `epoch`, the logs match up to the lower of the two end
-///   offsets of that epoch, because a single broker wrote all of its records. Replication preserves
-///   batch boundaries. So the follower's end offset is also a batch boundary in the leader's log,
-///   unless it lies in a gap that compaction left.
+/// - If the leader also has records of `epoch`, the logs match up to the lower of their two end
+///   offsets for that epoch. That holds because a single broker wrote all records of an epoch.
+///   Replication preserves batch boundaries, so `end_offset` is also a boundary in the leader's
+///   log, unless it lies in a gap that compaction left.
 /// - Otherwise, all of the follower's records of `epoch` conflict with the leader's log. The search
 ///   continues from the end of the leader's next older epoch. `end_offset` is not used, because it
 ///   may lie inside one of the leader's batches.

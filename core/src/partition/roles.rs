@@ -43,10 +43,10 @@ impl Replicas {
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !is_first);
 
-        // Decide whether a replica that has no data on disk counts as complete, which means that it
-        // cannot have lost committed records. A replica in the first image after startup does not,
-        // because its data may have been lost. A replica that a later image assigns to this broker
-        // is new, so it cannot have lost anything.
+        // Decide whether a replica without data on disk counts as complete, that is, as having lost
+        // no committed records. In the first image after startup, such a replica is not known to be
+        // complete, because its data may have been lost. In a later image, the replica is newly
+        // assigned, so it had nothing to lose.
         let completeness = if is_first {
             Completeness::Unknown
         } else {
@@ -84,9 +84,9 @@ impl Replicas {
         }
     }
 
-    /// Gives this broker's replica the role that the image assigns to it. If the replica does not
-    /// exist yet, it is created. `if_new` then states whether its log is known to hold all
-    /// committed records that this broker acknowledged before it restarted.
+    /// Gives this broker's replica the role that the image assigns to it, and creates the replica
+    /// if necessary. `if_new` applies to a newly created replica. It states whether the empty log
+    /// is known to be complete, that is, to have lost no committed records.
     fn apply_partition(
         &mut self,
         partition: TopicPartition,
@@ -213,7 +213,8 @@ impl Replicas {
         self.changed_views.insert(partition);
     }
 
-    /// Updates all led partitions after brokers have changed their state or registration.
+    /// Updates the partitions that this broker leads, after the image has changed the state or
+    /// registration of any broker.
     fn apply_brokers(&mut self, image: &Image) {
         let led: Vec<_> = self
             .replicas

@@ -4,8 +4,9 @@
 //! operator continues from there.
 //!
 //! To remove a broker, the operator drains it, stops it, deletes its persistent volume claim, and
-//! finally makes the cluster forget it. The claim must be deleted before the cluster forgets the
-//! broker, because the broker's drained state is the only proof that its volume holds no data.
+//! finally makes the cluster forget it. The cluster's record that the broker is drained is the only
+//! proof that its volume holds no data. The claim must therefore be deleted before the cluster
+//! forgets the broker.
 
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::collections::BTreeSet;
@@ -76,7 +77,7 @@ pub(super) enum Step {
 }
 
 /// Returns the replica count with which to start a StatefulSet that is new or stopped. The count
-/// exceeds `wanted` if further brokers still have a pod or a volume claim, because those brokers
+/// exceeds `wanted` if brokers with higher ids still have a pod or a volume claim. Those brokers
 /// might hold records.
 pub(super) fn starting_count(wanted: u32, pods: &BTreeSet<u32>, claims: &BTreeSet<u32>) -> u32 {
     if wanted == 0 {
@@ -118,9 +119,9 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
         );
         return Step::Refuse(OTHER_CLUSTER, message);
     }
-    // Find stopped brokers that still hold replicas or a vote, and start them again, because such a
-    // broker's volume may have a partition's only replica. This happens if a broker was stopped
-    // without being drained, or if it joined the cluster just before it was stopped.
+    // Restart stopped brokers that still hold replicas or a vote, because their volumes may have a
+    // partition's only replica. Such a broker was either stopped without being drained, or joined
+    // the cluster just before it was stopped.
     let is_missed = |broker: &&BrokerDescription| {
         id(broker) > seen.replicas
             && (broker.holds > 0 || broker.voter)
@@ -188,9 +189,9 @@ fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen
     })
 }
 
-/// Returns a refusal if a drain is about to start, but too few of the brokers that stay in the
-/// cluster are active. With too few active brokers, the drain would lower the replication factor of
-/// the internal topics, which hold group offsets and delayed records.
+/// Returns a refusal if a drain is about to start while too few of the remaining brokers are
+/// active. The drain would then lower the replication factor of the internal topics, which hold
+/// group offsets and delayed records.
 fn too_few_stay(
     wanted: u32,
     staying: &[&BrokerDescription],

@@ -32,19 +32,20 @@ pub struct Run {
     pub longest_of_each_ms: BTreeMap<usize, Ms>,
     /// The longest period in which no publisher got an acknowledgement.
     pub longest_of_all_ms: Ms,
-    /// For each measured fault, how long publishers went without an acknowledgement. A fault is
-    /// measured if it has a `kind`.
+    /// For each measured fault, how long publishers went without an acknowledgement. Only faults
+    /// whose `kind` field is set are measured.
     pub costs: Vec<Cost>,
-    /// For each kind of fault, the percentiles of the longest time that any single publisher went
-    /// without an acknowledgement, between a fault and the next fault.
+    /// For each kind of fault, the percentiles of the pauses that it caused. A fault's pause is the
+    /// longest time that any single publisher went without an acknowledgement before the next
+    /// fault.
     pub pauses: BTreeMap<String, Percentiles>,
     /// For each kind of fault, the percentiles of the longest period in which no publisher at all
     /// got an acknowledgement.
     pub service: BTreeMap<String, Percentiles>,
     /// The time from healing all faults until the cluster was healthy and all clients were served.
     pub recovered_ms: Option<Ms>,
-    /// The total number of records read by the readers that repeatedly read all records. A record
-    /// counts each time that it is read.
+    /// The total number of records read by the long readers, which read the whole log again and
+    /// again. A record is counted each time it is read.
     pub read_again: u64,
     /// The size in bytes of the largest write-ahead log of any broker.
     pub write_ahead_max: u64,

@@ -76,9 +76,8 @@ impl Workers {
         })
     }
 
-    /// Checks the records that a worker received in response to its request for records. `ended`
-    /// holds the records that were finished or dead-lettered before the request was sent, and none
-    /// of these may be delivered again.
+    /// Checks the records that a worker received from a take. `ended` holds the records that were
+    /// finished or dead-lettered before the take was sent. None of them may be delivered again.
     fn given(&self, worked: &Worked, ended: &BTreeSet<Offset>) -> Checked {
         for (receipt, _) in &worked.taken {
             let offset = receipt.offset;

@@ -31,9 +31,9 @@ const ROWS_AT_ONCE: usize = 4;
 /// neither the controller nor the partition leader, so it forwards every request. At the other
 /// brokers, the principals authenticate as service accounts.
 const USERS_AT: Role = Role::Neither;
-/// The Kafka error codes `UNKNOWN_MEMBER_ID` and `REBALANCE_IN_PROGRESS`. Both can count as a
-/// denial of access, because they make the member rejoin its group, and the broker checks the
-/// member's grant for the topic when it rejoins.
+/// The Kafka error codes `UNKNOWN_MEMBER_ID` and `REBALANCE_IN_PROGRESS`. Both make a member rejoin
+/// its group, and the broker then checks the member's grant for the topic. Both can therefore count
+/// as a denial of access.
 const REJOIN: [i16; 2] = [25, 27];
 
 /// The result of a request.

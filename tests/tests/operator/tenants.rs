@@ -93,9 +93,8 @@ async fn records(cluster: &Cluster, topic: &str) -> usize {
 async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
     let (cluster, _operator, a, b) = start(false).await;
     make_tenant(&a, json!({"prefix": "a.", "quotas": {"partitions": 2}})).await;
-    // Before the tenant creates its topic `a.orders`, declare a Topic with that topic name in a
-    // namespace that is not a tenant. This object must neither get the topic nor prevent the tenant
-    // from creating the topic.
+    // First, a namespace that is not a tenant declares a Topic for the tenant's topic `a.orders`.
+    // That object must neither get the topic nor prevent the tenant from creating it.
     apply(
         &b,
         "Topic",

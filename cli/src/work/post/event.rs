@@ -17,8 +17,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 const DEFAULT_TYPE: &str = "dev.pubsub.record";
-/// The maximum total size of the headers. Few servers accept more, and many would close the
-/// connection instead of responding.
+/// The maximum total size of the HTTP headers, in bytes. Few servers accept more, and many would
+/// close the connection instead of responding.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 /// The ASCII characters that the CloudEvents HTTP binding requires to be percent-encoded in header
 /// values. Non-ASCII bytes are always encoded.
@@ -141,9 +141,9 @@ fn is_event_format(media_type: &str) -> bool {
         .starts_with("application/cloudevents")
 }
 
-/// Adds defaults for the CloudEvents attributes that the record lacks. If the record already has
-/// `id`, `source` and `type`, it is a complete event, and no optional attributes are added because
-/// they would change that event.
+/// Adds defaults for the CloudEvents attributes that the record lacks. A record with `id`, `source`
+/// and `type` is already a complete event. It gets no optional attributes, because they would
+/// change that event.
 fn attributes(
     mut own: BTreeMap<String, String>,
     topic: &str,

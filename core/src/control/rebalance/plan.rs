@@ -60,9 +60,9 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         after = settled(after);
     } else if after.skew().overall >= before.skew().overall {
         // This is not the first plan of the rebalance, so partitions may already have moved once.
-        // Only an improvement of `overall`, which measures the spread across zones and the replicas
-        // and leaderships per broker, justifies moving them again. This plan does not improve
-        // `overall`, so discard it.
+        // Moving them again is worthwhile only if it improves `overall`. That score covers the
+        // spread across zones, and the replicas and leaderships per broker. This plan does not
+        // improve it, so discard the plan.
         after = before;
     }
     let moves = image
@@ -140,8 +140,8 @@ fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
 
 /// Runs optimization passes on a layout until a pass no longer improves its balance.
 ///
-/// The balancing goals can conflict, so one pass may undo a move that the next pass repeats.
-/// Waiting for a pass that changes nothing would therefore not work.
+/// The loop cannot wait for a pass that changes nothing. The balancing goals can conflict, so
+/// passes may make and undo the same move forever.
 fn settled(mut layout: Layout) -> Layout {
     for _ in 0..PASSES_MAX {
         let mut next = layout.clone();
@@ -196,8 +196,8 @@ fn spread_over_zones(layout: &mut Layout, part: usize) {
     }
 }
 
-/// Returns a partition's planned replicas in order: first the leader, then the other replicas that
-/// it keeps in their previous order, then the new replicas.
+/// Returns a partition's planned replicas, with the leader first. The other existing replicas
+/// follow in their previous order, and the new replicas come last.
 fn ordered(part: &Part) -> Vec<usize> {
     let mut replicas = part.now.replicas.clone();
     let position = |broker: &usize| part.before.replicas.iter().position(|id| id == broker);

@@ -107,7 +107,7 @@ fn now_ms() -> i64 {
         .unwrap()
 }
 
-/// Publishes records that change when they are converted from one protocol to the other.
+/// Publishes records that would be altered by a conversion between the Kafka and HTTP formats.
 async fn fill_mixed(cluster: &Arc<Cluster>) {
     let topic = Topic::named(cluster, "mixed");
     let headers = [("z", Some(&b"1"[..])), ("a", Some(b"\xff")), ("z", None)];
@@ -128,9 +128,9 @@ async fn fill_mixed(cluster: &Arc<Cluster>) {
     ];
     for index in 0..3 {
         let query = format!("?partition={index}");
-        // Send a preliminary Kafka batch. The first Kafka batch that a cluster receives raises the
-        // cluster's feature level, and may itself still be converted to the older storage format.
-        // The later batches are then stored in Kafka's format.
+        // Send one Kafka batch first. A cluster's first Kafka batch raises the feature level, and
+        // may itself still be converted to Pubsub's own format. Later batches are stored in Kafka's
+        // format.
         produce(cluster, "mixed", index, &kafka[..1]).await;
         let json = json!({"key": "k", "headers": {"b": 1, "a": "x"}, "value": {"n": [index]}});
         topic

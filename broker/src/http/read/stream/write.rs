@@ -14,9 +14,9 @@ use std::io::Write;
 
 /// How long a client waits before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 500;
-/// The reconnect delay, in milliseconds, for a client whose stream was closed because another
-/// client connected with the same consumer name. The delay is longer than usual, because the two
-/// clients would otherwise keep displacing each other in quick succession.
+/// The reconnect delay for a client that was displaced by another client with the same consumer
+/// name, in milliseconds. It is longer than usual, because the two clients would otherwise keep
+/// displacing each other in quick succession.
 const RETRY_FENCED_MS: u32 = 5_000;
 
 /// Encodes a server-sent event of type `kind`, with `data` as JSON. The event includes the stream's

@@ -1,4 +1,4 @@
-//! The fixture for the corruption tests: a volume that has rows in every table, and the set of all
+//! The fixture for the corruption tests. It consists of a volume with rows in every table, and all
 //! queries that a broker can run on that volume.
 
 use super::super::promises::{image, voter, with_topics};
@@ -31,8 +31,8 @@ pub(super) struct Fixture {
     /// Three copies of the volume: after a clean shutdown, after a crash, and after a crash that
     /// followed a checkpoint.
     pub(super) volumes: [TempDir; 3],
-    /// An earlier copy of the volume. It was taken while the store was open for the last time,
-    /// before the final writes.
+    /// An earlier copy of the volume, taken after the store was last opened and before the final
+    /// writes.
     pub(super) older: TempDir,
     /// The expected contents of the volume at successive points in time, oldest first. All points
     /// are after the store was last opened.
@@ -239,7 +239,8 @@ fn last_writes() -> [ReplicaWrite; 6] {
     ]
 }
 
-/// Returns the replicas, with time-dependent values rounded so that they can be compared.
+/// Returns the replicas, with each receipt's remaining lifetime rounded up to whole hours. Results
+/// from different moments can then be compared.
 pub(super) fn replicas(opened: &Opened) -> Vec<StoredReplica> {
     let mut replicas = opened.replicas.clone();
     for stored in replicas

@@ -30,7 +30,7 @@ pub(super) enum FileDamage {
     Deleted,
 }
 
-/// Returns the names of a volume's databases and write-ahead logs that are not empty.
+/// Returns the names of a volume's database files and write-ahead logs. Empty files are omitted.
 pub(super) fn files(dir: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for prefix in ["", "segments/"] {
@@ -45,7 +45,8 @@ pub(super) fn files(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Chooses a file. The catalog, the segments and all other files are equally likely.
+/// Chooses a random file from one of three equally likely categories: the catalog, the segments,
+/// and all other files.
 pub(super) fn choose_file(dir: &Path, rng: &mut StdRng) -> String {
     let prefixes = *[&["pubsub"][..], &["segments"], &["meta", "key"]]
         .choose(rng)
