@@ -65,8 +65,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// Returns whether this start is `known` (a start that was recorded earlier for the same
-    /// volume) or a later start. If it is neither, the volume was rolled back to an older copy.
+    /// Returns whether this start is equal to or later than `known`, a previously recorded start on
+    /// the same volume. If not, the volume was rolled back to an older copy.
     pub fn follows(&self, known: Self) -> bool {
         self.boot > known.boot || *self == known
     }

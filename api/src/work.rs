@@ -41,7 +41,8 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Returns whether `text` matches the condition. A missing text never matches.
+    /// Returns whether `text`, a record's key or header value, matches the condition. `None` never
+    /// matches.
     pub fn fits(&self, text: Option<&[u8]>) -> bool {
         let Some(text) = text else { return false };
         self.equals
@@ -68,7 +69,8 @@ pub enum DeadLetterMode {
 }
 
 impl DeadLetterMode {
-    /// Returns whether the group receives only its own dead letters, which is the default.
+    /// Returns whether this is `Own`, the default mode, in which a group skips the dead letters of
+    /// other groups.
     pub fn is_own(&self) -> bool {
         *self == Self::Own
     }

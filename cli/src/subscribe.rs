@@ -25,9 +25,8 @@ use tokio::time::Instant;
 
 /// How long one request is retried across the brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(5);
-/// The pause before a request is sent again, usually after all of its attempts within
-/// `RETRY_DEADLINE` have failed. It is also the pause before end offsets are fetched again, if they
-/// may have come from a lagging replica.
+/// The pause before retrying after a temporary failure. It is also the pause before the command
+/// fetches end offsets again, in case a lagging replica returned the first ones.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long the command waits at startup for a broker to respond. It is longer than a controller
 /// election and a session timeout combined.

@@ -17,8 +17,9 @@ pub enum Invariant {
     /// Once an admin change is acknowledged, every later committed image contains it, unless
     /// another change undoes it.
     M2,
-    /// Records acknowledged with `acks=all` survive if at most `min_isr - 1` in-sync replicas, and
-    /// only a minority of the voters, lose their volumes.
+    /// Records acknowledged with `acks=all` survive the loss of volumes, within two limits. At most
+    /// `min_isr - 1` in-sync replicas may lose their volumes, and only a minority of the voters may
+    /// lose theirs.
     R1,
     /// Two replicas have the same epoch and bytes at every offset that is below both high
     /// watermarks.
@@ -62,8 +63,8 @@ pub enum Invariant {
     X4,
     /// A replica's transaction state is determined by its log.
     X5,
-    /// A rebalance starts a move only in a healthy cluster, and never lowers the number of
-    /// replicas.
+    /// A cluster rebalance starts moving a replica only while the cluster is healthy. It never
+    /// lowers a partition's number of replicas.
     B1,
     /// Every replica is on a registered broker.
     B2,

@@ -25,7 +25,7 @@ pub struct TransactionList {
 
 impl TransactionList {
     /// Sets the hanging transactions that partition leaders reported, and the brokers that did not
-    /// respond.
+    /// respond. A hanging transaction is open in a partition although no coordinator knows it.
     pub fn set_hanging(
         &mut self,
         mut hanging: Vec<HangingTransaction>,

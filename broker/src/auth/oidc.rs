@@ -195,15 +195,14 @@ impl Issuer {
         })
     }
 
-    /// Handles a ticket (a token that a broker issued) that names a signing key which this broker
-    /// did not find among the issuer's keys. Requests a new fetch of the keys. Like
-    /// [`Issuer::pending_after`], returns a retryable denial if the key may be new, and `None` if
-    /// the issuer is known not to have the key.
+    /// Handles a login ticket that refers to an unknown signing key of this issuer. Requests a new
+    /// fetch of the issuer's keys. Like [`Issuer::pending_after`], returns a retryable denial if
+    /// the key may be new, and `None` if the issuer is known not to have the key.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
-        // The last successful fetch may have delivered the key since the caller found it missing.
-        // In that case, pass 0 (no fetch yet) as the number of the fetch that lacks the key.
-        // `pending_after` then returns a retryable denial, so that the client tries again.
+        // A fetch may have delivered the key after the caller looked for it. In that case the
+        // client must retry. Passing 0 (no successful fetch) makes `pending_after` return a
+        // retryable denial.
         let succeeded = if known.keys.has(fingerprint) {
             0
         } else {
@@ -213,13 +212,12 @@ impl Issuer {
         self.pending_after(succeeded, fingerprint)
     }
 
-    /// Requests a new fetch of the issuer's keys, because `key` is missing from the result of fetch
-    /// number `succeeded`.
+    /// Requests a new fetch of the issuer's keys. Fetches are numbered, and `succeeded` is the
+    /// number of a successful fetch that did not return `key`.
     ///
-    /// Returns `None` if fetch `succeeded` started after `key` was first seen in a token, which
-    /// proves that the issuer does not have the key. Otherwise the key may be new, and this returns
-    /// a retryable denial. The denial must be retryable because Kafka clients give up after a final
-    /// denial.
+    /// Returns `None` if that fetch started after `key` was first seen in a token. The issuer then
+    /// does not have the key. Otherwise the key may be new, so this method returns a retryable
+    /// denial. A final denial would make Kafka clients give up.
     fn pending_after(&self, succeeded: u64, key: &str) -> Option<Denied> {
         let started = self.known.borrow().started;
         let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);

@@ -58,7 +58,7 @@ impl Found {
 /// The lag of a group in a topic: the number of records that the group has not yet processed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lag {
-    /// Partition of the internal topic whose leader coordinates the group.
+    /// The partition of `__groups` whose leader coordinates the group.
     pub(crate) coordinated_in: u32,
     pub(crate) group: GroupId,
     pub(crate) topic: TopicName,
@@ -66,7 +66,7 @@ pub(crate) struct Lag {
     pub(crate) records: u64,
     /// Whether every partition could be counted. Otherwise `records` is too low.
     pub(crate) complete: bool,
-    /// Whether the group is paused in the topic.
+    /// Whether the group's consumption of the topic is paused.
     pub(crate) paused: bool,
     /// For a work queue, the number of open jobs and the counters of earlier job outcomes. `None`
     /// for an ordinary consumer group, which reads records in order.
@@ -82,15 +82,14 @@ pub(crate) struct Inner {
     pub(crate) groups: GroupsHandle,
     pub(crate) health: HealthHandle,
     pub(crate) ends: Ends,
-    /// The most recently computed lags.
+    /// The most recently computed lag of each group in each of its topics.
     pub(crate) lags: Mutex<Vec<Lag>>,
-    /// Tracks the delayed publishes that are pending in the partitions of the internal delay topic
-    /// that this broker leads.
+    /// Tracks pending delayed records in the partitions of `__later` that this broker leads.
     pub(crate) delayed: Delayed,
     pub(crate) store: Store,
     pub(crate) events: EventLog,
     pub(crate) endpoints: Endpoints,
-    /// Links for forwarding appends to the leaders of other partitions.
+    /// Links for forwarding appends to the brokers that lead their partitions.
     pub(crate) links: Links,
     /// Links to other replicas for consumers' reads. They are separate from the other links, so
     /// that small requests do not wait behind large responses with records.
@@ -99,14 +98,15 @@ pub(crate) struct Inner {
     pub(crate) questions: Links,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stopping: CancellationToken,
-    /// The state found on the volume at startup.
+    /// The metadata and log ends that were on the volume at startup.
     pub(crate) found: Found,
     pub(crate) started: Instant,
     /// The highest feature level that this broker has asked the controller to enable for the
     /// cluster.
     pub(crate) needs_level: AtomicU16,
-    /// Tracks how this broker's replicas catch up with their leaders after startup. The value
-    /// becomes `None` once all replicas have been in sync, or have stopped making progress.
+    /// Tracks how this broker's replicas catch up with their leaders after startup. It becomes
+    /// `None` when the readiness check stops waiting for them, because they are in sync or make no
+    /// progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
 }
 
@@ -125,7 +125,8 @@ impl Broker {
         self.inner.control.images.borrow().clone()
     }
 
-    /// Returns the newest image that this broker has, whether or not it is committed.
+    /// Returns the current committed image. Until this broker has one, returns the image that was
+    /// on its volume at startup, which may be uncommitted.
     pub(crate) fn last_image(&self) -> Option<Arc<Image>> {
         self.image().or_else(|| self.inner.found.image.clone())
     }
@@ -237,10 +238,9 @@ impl Broker {
             };
             drop(in_flight);
             let result = match result {
-                // This broker may have been replaced as leader without knowing it. It would then
-                // lack the records and transaction markers that the new leader has accepted, which
-                // could cause these two errors by mistake. Return them only after confirming that
-                // this broker still leads.
+                // This broker may have been replaced as leader without knowing it. Its log would
+                // then lack the newest records and transaction markers, so these two errors could
+                // be wrong. Return them only after confirming that this broker still leads.
                 Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
                     if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {

@@ -43,9 +43,9 @@ enum ToGroups {
     /// the replay was started. The last field is the rebuilt group state, or `None` if the replay
     /// failed.
     Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
-    /// An asynchronous action of a coordinator has finished. The leader epoch is the one in which
-    /// the action was started. The `InFlight` guard makes a leadership handover wait until the
-    /// action's outcome has been handled.
+    /// An asynchronous action of a coordinator has finished. The fields are the partition of
+    /// `__groups`, the leader epoch in which the action started, its outcome, and a guard. A
+    /// leadership handover waits until the guard is dropped, after the outcome has been handled.
     Finished(u32, LeaderEpoch, Box<Input>, Option<super::gate::InFlight>),
 }
 
@@ -59,9 +59,10 @@ pub(crate) struct GroupsHandle {
 }
 
 impl GroupsHandle {
-    /// Sends a request to the group's coordinator, on this or another broker. Retries stop shortly
-    /// before the deadline `until`. The caller can therefore distinguish two failures: an error
-    /// before the deadline if no coordinator was found, and a timeout if the coordinator did not
+    /// Sends a request to the group's coordinator, on this or another broker.
+    ///
+    /// If no coordinator is found, this method stops retrying and returns an error shortly before
+    /// the deadline `until`. A timeout at the caller therefore means that the coordinator did not
     /// respond.
     pub(crate) async fn ask<R>(
         &self,

@@ -28,8 +28,8 @@ const NOT_A_DEAD_LETTER: &str = "there is no dead letter of this group and topic
 /// The offsets that a caller has selected, by partition.
 type Selection = BTreeMap<u32, BTreeSet<Offset>>;
 
-/// Redrives dead letters for a bounded time. If some are left, the result includes the position at
-/// which to continue.
+/// Redrives dead letters for a bounded time. If some are left, the result includes a cursor with
+/// which the next request can continue.
 ///
 /// # Errors
 /// Fails with 401 or 403 if the caller lacks permission, and with 404 if the topic or the group
@@ -93,9 +93,9 @@ async fn run(
         dead_letters,
     };
 
-    // Ask the leaders for their acknowledged end offsets first, so that `bounds` can reject a
-    // replica that is behind. Such a replica, for example after a failover, could make the redrive
-    // stop before the newest dead letters.
+    // A lagging replica, for example after a failover, could make the redrive stop before the
+    // newest dead letters. So first get the end of the acknowledged records from each leader.
+    // `bounds` fails if it reads from a replica that has not reached that end.
     let acknowledged = if after.is_none() {
         source.acknowledged_ends().await?
     } else {
@@ -212,11 +212,9 @@ impl Redrive<'_> {
             .copied()
         {
             let partition = self.position.partition;
-            // Advance past offsets that are already marked as redriven, before checking whether
-            // this request must stop. The marks are ranges of offsets, and the number of dead
-            // letters is stored only for each range as a whole. If the position returned to the
-            // client were inside a range, the next request could not count the dead letters in the
-            // rest of that range.
+            // Skip the offsets that are already marked as redriven before checking `budget`. The
+            // request must not stop inside a marked range, because only the whole range has a count
+            // of dead letters. The next request could not count the rest of that range.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
                 self.position.partition = partition + 1;
@@ -245,11 +243,11 @@ impl Redrive<'_> {
         Ok(self.totals)
     }
 
-    /// Adds `found` dead letters to `totals.already_redriven`.
+    /// Adds `found` dead letters to `totals.already_redriven`, except for those that this redrive
+    /// has already counted as redriven.
     ///
-    /// This redrive may itself have published some of them early, while it completed an unfinished
-    /// step of another request. Those dead letters are tracked in `counted_ahead`. They are
-    /// excluded here, so that they are not counted twice.
+    /// Completing another request's unfinished step can publish dead letters that this redrive has
+    /// not reached yet. `counted_ahead` is the number of those dead letters.
     fn count_passed(&mut self, found: u64) {
         let counted = found.min(self.position.counted_ahead);
         self.position.counted_ahead -= counted;

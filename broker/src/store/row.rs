@@ -6,12 +6,12 @@ use bytes::Bytes;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 
-/// The columns that [`Header::read`] and [`Row::read`] expect in a query result. They must follow a
-/// first column from which the caller derives the batch's offset.
+/// The columns that [`Header::read`] and [`Row::read`] expect, starting at the second column of a
+/// query result. The first column is for the caller, which derives the batch's offset from it.
 pub(super) const HEADER_COLUMNS: &str =
     "count, leader_epoch, base_ts, max_ts, crc, flags, seal, length(data)";
 
-/// The fields that identify a batch. `crc` identifies its records, and the other fields identify
+/// The fields that identify a stored batch: the checksum of its records (`crc`), and values from
 /// its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
@@ -137,7 +137,8 @@ impl Row {
     }
 }
 
-/// Batches to be replaced or removed, in the order of the log.
+/// Changes to stored batches, in log order. Each entry has a batch's header, and the row that
+/// replaces the batch or `None` to remove it.
 pub(super) type Changes = [(Header, Option<Row>)];
 
 /// Applies `changes` to `items`, a list with one item per stored batch, in log order. `header`

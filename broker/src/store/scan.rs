@@ -17,8 +17,9 @@ pub(super) struct Scan<'a> {
     partition: TopicPartition,
     /// The offsets that remain to be read.
     wanted: Range<Offset>,
-    /// The replica's id and the value of [`Shared::truncations`] just before the previous read. If
-    /// either has changed since, the log may have been recreated or truncated.
+    /// The id of the replica's log in the store, and the value of [`Shared::truncations`], as of
+    /// the previous read. If either has changed since, the log may have been recreated or
+    /// truncated.
     history: (i64, u64),
 }
 
@@ -41,9 +42,9 @@ impl<'a> Scan<'a> {
     /// Returns the next batches, or an empty list at the end of the scan. Stops after the batch
     /// that brings the total size to `bytes_max` or more.
     ///
-    /// Set `continues` if the result will be combined with batches from earlier calls. The scan
-    /// then also ends if the next batch may not follow those batches, for example because the log
-    /// was truncated.
+    /// Set `continues` if the result will be appended to batches from earlier calls. The scan then
+    /// also ends if the new batches might not continue the earlier ones, for example after a
+    /// truncation.
     ///
     /// # Errors
     /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], or an SQLite error.
@@ -96,14 +97,14 @@ impl<'a> Scan<'a> {
             };
             let extent =
                 catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
-            // A read can fail merely because a rewrite, trim or deletion ran concurrently. So retry
-            // a failed read, but only if the log or the extent (the catalog entry that locates the
-            // records in a segment) has changed since the previous attempt.
+            // A concurrent rewrite, trim or deletion can make a read fail. Retry a failed read only
+            // if the log or the extent has changed since that read. The extent is the catalog entry
+            // that locates the records in a segment.
             let attempt = (part, from, extent, truncations);
             if let Some((_, error)) = failed.take_if(|(before, _)| *before == attempt) {
-                // An odd `truncations` means that a truncation is in progress. If the extent is
-                // missing at such a time, the truncation has removed it from the catalog but has
-                // not yet updated the in-memory state. That is the end of the log, not an error.
+                // An odd `truncations` means that a truncation is in progress. A truncation removes
+                // extents from the catalog before it updates the in-memory state. A missing extent
+                // then means the end of the log, not an error.
                 return if extent.is_none() && !truncations.is_multiple_of(2) {
                     Ok((part, Vec::new()))
                 } else {

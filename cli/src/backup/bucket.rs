@@ -97,7 +97,7 @@ fn is_chunk(name: &str) -> bool {
 }
 
 impl Bucket {
-    /// Returns the bucket that a location names; `None` if it is a directory.
+    /// Returns the bucket if `location` is an `s3://` URL, or `None` if it is a local directory.
     pub(crate) fn at(
         location: &std::path::Path,
         args: &StorageArgs,
@@ -211,8 +211,8 @@ impl Bucket {
         };
         decrypt(self.key.as_ref(), name, object.into()).map_err(|error| match error {
             Undecrypted::Corrupt => self.corrupt(name, "it cannot be decrypted"),
-            // Report a mismatch of the encryption key in a chunk as corruption. Chunks are read
-            // after their manifest, so the key is already known to be correct.
+            // The key has already decrypted the chunk's manifest, so the key is correct. A chunk
+            // that does not match the key is therefore corrupt.
             Undecrypted::Key(_) if name.starts_with(DATA) => self.corrupt(name, "it is not encrypted like its manifest"),
             Undecrypted::Key(why) => Unread::Other(Failure::local(format!("{}/{name} {why}", self.url)).hint(
                 "all backups below one prefix use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",

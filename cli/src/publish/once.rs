@@ -9,7 +9,8 @@ use crate::signals::say;
 use pubsub_client::producer::{IdempotencyKey, Producer, PublishError};
 use pubsub_core::limits::{BODY_BYTES_MAX, JSON_RECORDS_MAX};
 
-/// Reads all input, and publishes it unless it was published with this key before.
+/// Reads all input and publishes it. The brokers do not store it again if it was already published
+/// with the idempotency key `key`.
 pub(super) async fn publish(
     producer: &Producer,
     key: &IdempotencyKey,

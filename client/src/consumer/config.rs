@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Where reading begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Start {
-    /// After the last committed record, or at the first record if none was committed.
+    /// After the committed offset, or at the first record if no offset was committed.
     #[default]
     Committed,
     /// At the oldest retained record.
@@ -40,9 +40,8 @@ pub struct ConsumerConfig {
     /// start offset. If a partition is unavailable, the lookup is retried later. Subscribing fails
     /// only if no partition is available.
     pub start: Start,
-    /// Whether a group member commits its start position in partitions where the group has no
-    /// committed offset. If another member takes over such a partition before any record is
-    /// committed, it then starts at the same position.
+    /// Whether a group member commits its start position in partitions that have no committed
+    /// offset. A member that takes over such a partition then does not choose a new start position.
     ///
     /// Set this to `false` to reread records that the group has already committed. `start` then
     /// applies regardless of the group's committed offsets.

@@ -18,11 +18,11 @@ use tokio::time::Instant;
 /// How long the worker pauses after a request for records has failed on all its retries because of
 /// a broker outage.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long after sending a request for records a stopping worker still waits for the response. A
-/// response with records may already be in flight, so the request is not abandoned immediately.
+/// How long a stopping worker waits for the response to a request for records, measured from when
+/// the request was sent. The worker waits because a response with records may already be in flight.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// The maximum long-poll time of a request for records in two cases: if `until_empty` is set, and
-/// until the worker has received its first response.
+/// The longest time that a request for records waits at the broker, while `until_empty` is set or
+/// no broker has responded yet.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
 /// The state that is shared by the concurrent processing loops of one worker.
@@ -135,7 +135,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Reserves one of the remaining handler calls. Returns `false` if none is left.
+    /// Reserves one of the handler calls that `calls_max` allows. Returns `false` if none is left.
     fn reserve_call(&self) -> bool {
         let fewer = |left: u64| left.checked_sub(1);
         self.calls

@@ -17,9 +17,8 @@ use crate::peer::messages::Message;
 use crate::rules::Weakening;
 use std::collections::BTreeSet;
 
-/// The controller returns a partition's leadership to its preferred broker only if that broker's
-/// metadata lags by at most this many versions. A healthy broker lags only by the few commits that
-/// are in flight.
+/// A preferred replica gets its partition's leadership back only if its broker's metadata lags by
+/// at most this many versions. A healthy broker lags only by the few commits that are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
 /// The brokers that need an action from the controller, grouped by the state of their sessions.
@@ -35,7 +34,7 @@ struct SessionReview {
     outdated: Vec<Rejection>,
 }
 
-/// A process that may not join the cluster.
+/// A broker process that the controller does not allow to join the cluster, and the reason.
 struct Rejection {
     broker: BrokerId,
     run_id: RunId,
@@ -90,7 +89,7 @@ impl Control {
         let review = self.classify_sessions(now, draft);
         self.reject_processes(review.outdated);
 
-        // Record the image that fences each broker (marks it as unavailable). The broker is
+        // For each broker that is being fenced, remember which image fences it. The broker is
         // unfenced only after it has applied that image.
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -247,10 +246,9 @@ impl Control {
             let is_id_in_use = known.is_some_and(|known| known.state != BrokerState::Fenced)
                 && session.alive(now, &timing);
             if !is_successor && is_id_in_use && id != me {
-                // Two running processes have the same broker id. The process that is already
-                // registered stays, and the new process is rejected. Wait for two session timeouts
-                // before rejecting, because the registered process may have died and its session
-                // may still expire.
+                // Two processes have the same broker id. Keep the registered process and reject the
+                // new one. Wait for two session timeouts first, because the registered process may
+                // have died and its session may not have expired yet.
                 if now >= responding_since + 2 * timing.session {
                     let reason = format!(
                         "another running process is broker {id}; give this broker its own id"
@@ -294,8 +292,9 @@ impl Control {
         }
     }
 
-    /// Adds the queued admin requests to the draft, and rejects the invalid ones at once. Returns
-    /// the replies that wait for the commit: the ticket, the topic, and whether anything changed.
+    /// Adds the queued admin requests to the draft (the next image), and rejects the invalid ones
+    /// at once. Returns the replies to send once the draft is committed. Each has the request's
+    /// ticket, its topic, and whether it changed anything.
     fn run_commands(&mut self, now: Mono, draft: &mut Draft) -> Vec<(Ticket, TopicId, bool)> {
         let Role::Leading(leading) = &mut self.election.role else {
             return Vec::new();
@@ -356,7 +355,7 @@ impl Control {
     }
 
     /// Makes automatic repairs: elects leaders for leaderless partitions, maintains the internal
-    /// topic, and makes brokers voters again after their volumes were replaced.
+    /// topics, and makes brokers voters again after their volumes were replaced.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
         self.reconcile_partitions(now, draft);
         self.reconcile_voters_and_level(now, draft);

@@ -142,12 +142,12 @@ pub struct Join {
 pub struct Share {
     /// The assignment as the leader encoded it.
     pub bytes: Opaque,
-    /// The partitions in `bytes`, if the members are consumers. They are used only to describe the
-    /// group.
+    /// The partitions that `bytes` assigns, if the group's protocol type is `consumer`. This field
+    /// is used only to describe the group.
     pub partitions: Partitions,
 }
 
-/// A completed rebalance.
+/// The outcome of a rebalance's join phase, as returned to one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     /// The generation id.
@@ -176,7 +176,8 @@ pub struct Subscription {
 /// A heartbeat of Kafka's new consumer protocol (KIP-848).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The member's profile. An empty assignor means that the assignor is unchanged.
+    /// The member's identity and client details. An empty `profile.assignor` means that the
+    /// assignor is unchanged.
     pub profile: Profile,
     /// The instance id of a static member. Set when the member joins.
     pub instance: Option<ConsumerId>,
@@ -237,8 +238,8 @@ pub enum Operation {
 #[non_exhaustive]
 pub enum Outcome {
     /// The operation cannot complete until other members have acted, so the caller must poll again.
-    /// The client's request waits on the broker that received it, not on the coordinator, so it is
-    /// unaffected by a change of coordinator.
+    /// The caller is the broker that received the client's request. That request waits there, so it
+    /// survives a change of coordinator.
     Pending,
     /// The response to `Join` and `AwaitJoin`.
     Joined(Generation),
@@ -262,7 +263,8 @@ pub enum State {
     /// The group is waiting for its members to join.
     #[default]
     Preparing,
-    /// The group is waiting for the assignment, or for partitions to move.
+    /// The group is waiting for its leader to compute the assignment, or for members to hand over
+    /// partitions.
     Completing,
     /// Every member has its assignment.
     Stable,

@@ -96,14 +96,14 @@ pub fn join(join: JoinTopic) -> Request<Joined> {
     }
 }
 
-/// The decoder for the reply to [`join`]. It is public for callers that send join requests together
-/// with other kinds of request.
+/// The decoder for the reply to [`join`]. It is public for callers that receive an undecoded
+/// `GroupReply`.
 pub const JOINED: Decoder<Joined> = Decoder(|reply| match reply {
     GroupReply::Joined(joined) => Some(joined),
     _ => None,
 });
 
-/// Ends a membership in one topic, or in all topics.
+/// Removes a member from its group for `topic`, or for all topics if `topic` is `None`.
 pub fn leave(
     group: GroupId,
     consumer: ConsumerId,
@@ -154,9 +154,8 @@ pub fn delete(group: GroupId) -> Request<()> {
 /// Notifies a topic's work queues that records were purged. `log_starts` has the new first offset
 /// of each partition.
 pub fn purged(topic: TopicId, log_starts: Vec<(u32, Offset)>) -> Request<()> {
-    // The request goes to every coordinator. A single coordinator replies with `Done`. The broker
-    // merges these replies in the same way as replies to a list request, which results in an empty
-    // `Listed`.
+    // The request goes to every coordinator, and each replies with `Done`. The broker merges these
+    // replies as if they were lists of groups, so the merged reply is an empty `Listed`.
     Request::new(GroupRequest::Purged { topic, log_starts }, |reply| {
         matches!(reply, GroupReply::Listed(_) | GroupReply::Done).then_some(())
     })
@@ -167,8 +166,8 @@ pub fn reset(group: GroupId, positions: Vec<(TopicId, u32, i64)>) -> Request<()>
     Request::new(GroupRequest::Reset { group, positions }, done)
 }
 
-/// Imports the progress of a group, or of a consumer without a group, in one partition from a
-/// backup. The progress includes the committed offset and the state of jobs.
+/// Restores a reader's progress in one partition from a backup. The reader is a group, or a
+/// consumer without a group. Its progress includes the committed offset and the state of its jobs.
 pub fn import(topic: TopicId, progress: Progress) -> Request<Result<(), TooManyRanges>> {
     Request::new(
         GroupRequest::Import { topic, progress },
@@ -236,8 +235,8 @@ pub fn retry_jobs(group: GroupId, topic: TopicId, selected: Option<Vec<JobId>>) 
 }
 
 /// Returns the offsets of the dead letters that have already been redriven, by partition of the
-/// dead-letter topic. `log_starts` has the first offset of each of these partitions. The
-/// coordinator first forgets the redriven offsets below them.
+/// dead-letter topic. `log_starts` has the log start of each partition. The coordinator first
+/// discards its entries below those log starts.
 pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTreeMap<u32, Marks>> {
     let operation = redrive::Operation::Read(log_starts);
     Request::new(
@@ -249,9 +248,10 @@ pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTree
     )
 }
 
-/// Begins a step of a redrive. Returns the intent, which lists the batches that the caller must
-/// publish. If an earlier plan's intent is still open, that intent is returned instead. Returns
-/// `None` if all dead letters in the plan have already been redriven.
+/// Begins a step of a redrive. `plan` proposes the dead letters to redrive. Returns the intent,
+/// which is the logged list of batches that the caller must publish. If an earlier intent is
+/// unfinished, returns that intent instead. Returns `None` if all dead letters in `plan` have
+/// already been redriven.
 pub fn begin_redrive(
     ledger: LedgerId,
     plan: Plan,

@@ -46,11 +46,11 @@ pub enum Input {
         /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
-    /// An [`Action::Write`] is synced. Writes complete in order.
+    /// An [`Action::Write`] has been synced to disk. Writes complete in order.
     Written { id: WriteId },
     /// A replication request from a leader. It always gets exactly one [`Action::Answer`].
     Request {
-        /// Matches the response to this request.
+        /// Identifies this request in the resulting `Action::Answer`.
         id: RequestId,
         /// The authenticated sender.
         from: BrokerId,
@@ -70,10 +70,10 @@ pub enum Input {
         to: BrokerId,
         /// The partition that was read.
         partition: TopicPartition,
-        /// The start offset of the load.
+        /// The `from` offset of the `Action::Load`.
         from: Offset,
-        /// Whole, contiguous batches. The first contains `from`. Empty if the log could not be
-        /// read.
+        /// Whole, contiguous batches. The first batch contains offset `from`. Empty if the log
+        /// could not be read.
         batches: Vec<Batch>,
     },
     /// Deletes the records below an offset, for retention or on request. The log then starts at
@@ -90,12 +90,11 @@ pub enum Input {
     /// Checks whether this broker is still the partition's leader in the given epoch. The result is
     /// exactly one [`Action::Confirmed`].
     ///
-    /// If the broker already knows that it is not the leader, the result is immediate. Otherwise
-    /// the result comes when every in-sync replica has accepted a replication request that was sent
-    /// after this input, or when the broker loses leadership. There is no timeout, so a caller that
-    /// needs a timeout must apply its own.
+    /// The check succeeds once every in-sync replica has accepted a replication request that was
+    /// sent after this input. It fails as soon as the broker knows that it is not the leader. There
+    /// is no timeout, so the caller must apply its own if it needs one.
     Confirm {
-        /// Matches the result to this input.
+        /// Identifies this request in the resulting `Action::Confirmed`.
         ticket: Ticket,
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
@@ -106,7 +105,8 @@ pub enum Input {
     /// Reports whether reserved disk space is left. The internal `__groups` topic may use that
     /// space when the disk is full for all other topics.
     Reserve { available: bool },
-    /// A log comparison message from another broker.
+    /// A message of a log comparison, in which a restarted replica compares its log with the other
+    /// replicas' logs before it leads.
     Compare {
         /// The authenticated sender.
         from: BrokerId,
@@ -162,12 +162,11 @@ pub enum Action {
     Confirmed {
         /// The ticket from the confirmation request.
         ticket: Ticket,
-        /// Whether this broker was confirmed to have still been the leader when the confirmation
-        /// was requested.
+        /// True if this broker is confirmed to have been the leader at the time of the request.
         leads: bool,
     },
-    /// The state of a replica that is visible to the rest of the broker (its `ReplicaView`) has
-    /// changed.
+    /// A replica's `ReplicaView` has changed. The view is the part of the replica's state that the
+    /// rest of the broker can read.
     Visible {
         partition: TopicPartition,
         /// The new state, or `None` if the replica is no longer on this broker.
@@ -182,8 +181,8 @@ pub enum Action {
         to: BrokerId,
         notice: Notice,
     },
-    /// An in-sync follower lacks committed records that it had synced. They are being copied to it
-    /// again.
+    /// An in-sync follower has lost committed records that it had synced to disk. The leader is
+    /// sending those records again.
     RecordsLost {
         /// The broker whose disk has lost the records.
         broker: BrokerId,
@@ -191,7 +190,8 @@ pub enum Action {
         /// The offsets that are known to be lost. Further offsets may be lost too.
         offsets: std::ops::Range<Offset>,
     },
-    /// An invariant is violated, but continuing loses no data. Count it, log it and report it.
+    /// An invariant is violated, but continuing loses no data. The broker must count, log and
+    /// report the violation.
     Alarm {
         id: crate::invariants::Invariant,
         partition: TopicPartition,

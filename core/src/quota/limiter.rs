@@ -19,9 +19,9 @@ use crate::Mono;
 const BURST_MS: u64 = 1_000;
 /// The capacity of the token bucket `cluster`, expressed as the milliseconds that it takes to fill.
 ///
-/// Other brokers report their usage with a delay, and a whole period's usage is then debited at
-/// once. The bucket must be able to hold all the credit that accrued during that period, so that
-/// the credit covers the debit.
+/// Other brokers report their usage periodically, and all usage since the previous report is
+/// debited at once. To cover that debit, the bucket must hold all the credit that accrues between
+/// two reports.
 pub(super) const CLUSTER_CREDIT_MS: u64 = 4 * EXCHANGE_MS;
 
 /// A rate limiter with two token buckets, `cluster` and `share`. Their balances are in thousandths

@@ -38,9 +38,9 @@ impl Identity {
     }
 }
 
-/// Checks that the responding cluster is the `recorded` cluster, which the StatefulSet runs. A
-/// different cluster is accepted only if all persistent volume claims of the recorded cluster have
-/// been deleted.
+/// Checks that the cluster id `responding` is the id of `recorded`, the cluster that the
+/// StatefulSet is known to run. A different id is accepted only if all persistent volume claims of
+/// `recorded` have been deleted.
 ///
 /// `claims` maps the UIDs of the existing claims to their names.
 pub(super) fn check(

@@ -30,8 +30,8 @@ fn three() -> Shape {
     Shape::default()
 }
 
-/// A cluster for schedules that delete volumes. It has only topics that survive the loss of a
-/// volume.
+/// Returns the cluster shape for schedules that delete volumes. All its topics survive the loss of
+/// one volume.
 fn safe() -> Shape {
     Shape {
         pairs: false,
@@ -78,8 +78,8 @@ fn churned() -> Shape {
     }
 }
 
-/// Returns a cluster for measuring pauses. It has one partition and a light load, so that any pause
-/// is caused by the cluster and not by an overloaded machine.
+/// Returns the cluster shape for measuring how long a fault interrupts publishing. It has one
+/// partition and a light load, so that an overloaded machine does not cause interruptions too.
 fn measured() -> Shape {
     Shape {
         partitions: 1,

@@ -21,7 +21,8 @@ fn restricted() -> Value {
     json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}})
 }
 
-/// Returns a pod that runs `command`, a program in Pubsub's container image, once.
+/// Returns the manifest of a pod that runs `command` once. `command` is a program in Pubsub's
+/// container image.
 pub fn pod(name: &str, command: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Value {
     let environment: Vec<Value> = environment
         .iter()
@@ -50,10 +51,10 @@ pub async fn pubsub(namespace: &Namespace, urls: &str, arguments: &[&str]) -> St
     run(namespace, "/pubsub", arguments, &[("PUBSUB_BROKERS", urls)]).await
 }
 
-/// Runs one of the image's programs inside the cluster and returns what it printed.
+/// Runs `command`, a program in Pubsub's container image, in a pod and returns its output.
 ///
 /// # Panics
-/// When it fails.
+/// If the program fails.
 pub async fn run(
     namespace: &Namespace,
     command: &str,

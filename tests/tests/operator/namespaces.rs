@@ -135,8 +135,8 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
     }
     rejected(&one, "t", &topic, "ExistsUnmanaged").await;
     // Create and delete a Topic object with the `Retain` policy, for a topic that this namespace
-    // never owned. The deletion must not mark the topic as belonging to the namespace, so a later
-    // attempt to adopt the topic must still fail.
+    // never owned. The deletion must not make the namespace the topic's owner. A later attempt to
+    // adopt the topic must still fail.
     one.apply(
         "t",
         &json!({"topicName": topic, "deletionPolicy": "Retain"}),

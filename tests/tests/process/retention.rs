@@ -82,8 +82,8 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
             Ok((start, end))
         })
         .await;
-        // Retention must not delete more than necessary. The remaining records must fall short of
-        // the size limit by less than one batch.
+        // Retention must not delete more than necessary: one more batch would exceed the size
+        // limit.
         assert!(
             bytes(start, end) + size > bound,
             "{start}..{end} on broker {id}"

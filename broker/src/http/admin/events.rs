@@ -126,8 +126,8 @@ async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Resp
     Ok(sse::events(Body::from_stream(pieces)))
 }
 
-/// Returns a `reset` event, which reports that the reader may have missed events and gives its new
-/// position.
+/// Returns a `reset` event, which warns the reader that it may have missed events. The stream
+/// continues from this event's id.
 fn reset_event(list: &EventList) -> String {
     let data = serde_json::json!({
         "broker_id": list.broker_id,

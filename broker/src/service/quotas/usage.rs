@@ -17,8 +17,7 @@ use std::time::Duration;
 
 /// Timeout for another broker to report its usage.
 const REPORT_WAIT: Duration = Duration::from_millis(EXCHANGE_MS);
-/// How long to wait for the tasks that schedule delayed records to report how many bytes of records
-/// they hold.
+/// The timeout for asking the schedulers of delayed records how many bytes are pending.
 const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 
 impl Service {

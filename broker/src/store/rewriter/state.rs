@@ -19,9 +19,9 @@ pub(in crate::store) struct Rewriter {
     pub(in crate::store) sql: Connection,
     /// Appends the batches that are flushed from the head to segments.
     pub(in crate::store) flushed: Appender,
-    /// Appends rewritten batches to segments of their own. A batch is rewritten because it outlived
-    /// the other batches of its segment. It will probably also outlive newly flushed batches, so
-    /// the two kinds are not mixed.
+    /// Appends rewritten batches to separate segments. These batches have already outlived the rest
+    /// of their old segment, and will probably outlive newly flushed batches too. The two kinds are
+    /// therefore not mixed.
     pub(in crate::store) rewritten: Appender,
     /// Whether the head is to be flushed although it is not full.
     pub(in crate::store) must_flush: bool,
@@ -37,8 +37,8 @@ impl Rewriter {
         self.space.free_bytes() >= bytes.saturating_add(self.shared.tuning.spare_bytes())
     }
 
-    /// Opens the segments for an append of `bytes`. `is_flush` selects the appender for flushed
-    /// batches instead of the one for rewritten batches.
+    /// Prepares segments for appending batches with a total size of `bytes`. Uses the appender
+    /// `flushed` if `is_flush` is set, and `rewritten` otherwise.
     pub(super) fn prepare(
         &mut self,
         is_flush: bool,

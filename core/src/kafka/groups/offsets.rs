@@ -114,7 +114,7 @@ fn results(to: &mut Writer, all: &Places<Code>) {
 /// One group in an `OffsetFetch` request.
 #[derive(Debug)]
 pub struct Wanted {
-    /// The group.
+    /// The group id.
     pub group: String,
     /// The id and epoch of the requesting member, if it uses the consumer protocol.
     pub member: Option<(String, i32)>,
@@ -142,8 +142,8 @@ impl Wanted {
         }
     }
 
-    /// Checks that the member that sent the request belongs to the group and has its current epoch.
-    /// `group` must include member details. Only groups that use Kafka's consumer protocol
+    /// Checks that the requesting member belongs to the group, and that its member epoch is
+    /// current. `group` must include member details. Only groups that use Kafka's consumer protocol
     /// (KIP-848) are checked.
     ///
     /// # Errors

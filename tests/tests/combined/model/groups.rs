@@ -202,8 +202,7 @@ impl Run {
         Ok(())
     }
 
-    /// Builds a Kafka request that commits the group's offset, so that the record at the given
-    /// partition and offset counts as processed.
+    /// Builds a Kafka offset commit that marks the record at `offset` in `partition` as processed.
     pub(super) fn commit_request(
         &self,
         topic: usize,
@@ -263,9 +262,9 @@ impl Run {
         Ok(())
     }
 
-    /// Sends a Kafka request that deletes the group or some of its offsets. Accepts
-    /// `GROUP_ID_NOT_FOUND` too, because a retry may find that the first attempt already deleted
-    /// the group.
+    /// Sends a Kafka request that deletes the group or some of its offsets. Treats
+    /// `GROUP_ID_NOT_FOUND` as success, because the request may be a retry of an attempt that
+    /// deleted the group.
     async fn delete_in_group(&self, api: Api, request: &Request) -> Result<()> {
         let code = self.kafka(api, request).await?.code;
         ensure!(

@@ -27,7 +27,8 @@ struct Wanted<'a> {
     wait_ms: i32,
 }
 
-/// Returns the error code, the high watermark and the number of records.
+/// Sends a `Fetch` request of version `v`. Returns the error code, the high watermark and the
+/// number of records.
 async fn fetch(kafka: &mut Connection, v: i16, wanted: Wanted<'_>) -> (i16, i64, usize) {
     let fetched = exchange(
         kafka,
@@ -144,8 +145,7 @@ async fn an_incremental_request_is_told_that_its_session_does_not_exist() {
     assert_eq!(refused.await.unwrap(), (0, 70, 0, 0));
 }
 
-/// Checks that a fetch waits until its minimum number of bytes is available. `topic` must be empty,
-/// and the check uses the connections `producer` and `consumer` to write and read it.
+/// Checks that a fetch waits until its minimum number of bytes is available. `topic` must be empty.
 async fn check_minimum(consumer: &mut Connection, producer: &mut Connection, topic: &str) {
     let batch = encode(&[Record::of(vec![b'x'; 1_000])], None);
     let bytes_min = i32::try_from(5 * batch.len()).unwrap();
@@ -206,8 +206,8 @@ async fn a_response_of_the_external_port_waits_for_its_minimum_size() {
     )
     .await;
 
-    // Repeat the check with a topic that has three replicas. The broker that the consumer is
-    // connected to then has a follower replica, whereas it had no replica of the first topic.
+    // The consumer's broker had no replica of the first topic. Repeat the check with a topic that
+    // has three replicas, so that this broker is a follower.
     let query = format!("rf=3&owner_id={}&wait=ready", topic.leader().await);
     let followed = Topic::create(&cluster, 1, "followed", &query).await;
     eventually("the external port serves the topic", WAIT_MAX, async || {

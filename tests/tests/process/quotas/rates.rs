@@ -42,9 +42,9 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
         Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
         Team::create(&cluster, 1, json!({PUBLISH: SLOW}))
     );
-    // Wait until the brokers have exchanged usage reports. They have done so once the tenant's
-    // stored bytes include all three replicas. A broker uses the first report from another broker
-    // only as a baseline, so usage before that report would not count against the quota.
+    // A broker uses another broker's first usage report only as a baseline, so earlier usage does
+    // not count against the quota. Wait until the brokers have exchanged reports. They have done so
+    // once the tenant's stored bytes include all three replicas.
     team.administrator().publish(1, LARGE).await.expect(200);
     team.await_description("all replicas are counted", |described| {
         stored_bytes(described) >= 3 * LARGE
@@ -54,9 +54,9 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
     team.publish(1, LARGE).await.expect(200);
     assert_refused(team.publish(1, 4 << 20).await, &team, PUBLISH);
     for via in cluster.ids() {
-        // Send empty publishes until this broker responds with 429, which shows that it has learned
-        // of the tenant's usage on broker 1. Until then, an empty publish is rejected as invalid,
-        // and does not count against the quota.
+        // Send empty publishes until this broker responds with 429, which shows that it knows of
+        // the tenant's usage on broker 1. The earlier responses reject the empty publish as
+        // invalid, so these probes use no quota.
         let probe = async || {
             team.send(via, "POST /topics/TOPIC/publish", Content::json(""))
                 .await

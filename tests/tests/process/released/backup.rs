@@ -43,10 +43,10 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
         replay_http(&cluster, then).await;
     }
 
-    // The restored records in the topic `settings` are far older than that topic's one-week
-    // retention time. They must still exist after the retention task has run twice. To detect each
-    // run, publish to the topic `trimmed`, which retains only one batch, and wait until its older
-    // batch is deleted.
+    // The restored records in the topic `settings` are far older than its one-week retention time.
+    // But retention measures their age from the restore, so they must survive two runs of the
+    // retention task. The topic `trimmed` retains only one batch. To detect a run, publish to it
+    // and wait until its older batch is deleted.
     let http = Http::new();
     let publish = format!("{url}/topics/trimmed/publish");
     let topic = format!("{url}/admin/topics/trimmed");

@@ -38,9 +38,9 @@ async fn finds_everything(name: &str, key: &str) {
     }
 }
 
-/// Starts the current broker on a released broker's data directory, and replays the recorded
-/// requests. The fixture may record several broker starts. Each start uses its recorded clock time,
-/// so the result does not depend on today's date.
+/// Starts the current broker on a data directory that a released version wrote, and replays the
+/// recorded requests. The fixture `name` may cover several runs of the broker. Each run starts with
+/// its clock set to the recorded time, so the result does not depend on today's date.
 async fn behaves_as_the_release_did(name: &str) {
     let cluster = stopped_on(name).await;
     let kafka = ports::free();

@@ -23,7 +23,7 @@ pub(super) enum Workload {
 pub(super) enum Step {
     Write(Vec<ReplicaWrite>),
     Compact(TopicPartition, Box<Change>),
-    /// Finish background work, with or without flushing the head.
+    /// Finishes the store's background work. If the flag is set, also flushes the head.
     Drain(bool),
 }
 
@@ -107,9 +107,9 @@ impl Workload {
     }
 }
 
-/// Adds the steps of `Workload::Commits`. With this test's sizes, a commit of less than 512 bytes
-/// for a topic goes into the head, and a commit of 8 KiB goes into a segment. An extent has up to 2
-/// KiB.
+/// Adds the steps of `Workload::Commits`. With this test's settings, a commit of less than 512
+/// bytes for a topic goes into the head. A commit of 8 KiB goes into a segment. An extent (a range
+/// of consecutive batches in one segment) holds up to 2 KiB.
 fn commits(plan: &mut Plan) {
     let in_epoch = |epoch, write| ReplicaWrite {
         leader_epoch: LeaderEpoch(epoch),
@@ -134,9 +134,9 @@ fn commits(plan: &mut Plan) {
         ..append(A, 0, vec![produced(3, 1, 1)])
     }]);
     plan.push(Step::Drain(true));
-    // The first and third of these commits are large enough to bypass the head. The first goes into
-    // a new segment. The second is small and goes into the head. The third goes into a segment that
-    // already has acknowledged batches, and also moves the small batch out of the head.
+    // The first commit is large, so it bypasses the head and goes into a new segment. The second is
+    // small and goes into the head. The third is large and goes into a segment that already has
+    // acknowledged batches. It also moves the second commit's batch out of the head.
     plan.write([append(A, 0, larges(4..20, 500))]);
     plan.write([append(A, 0, vec![produced(20, 2, 1)])]);
     plan.write([
