@@ -184,7 +184,7 @@ pub struct TokenHash {
     pub expires_ms: Option<i64>,
 }
 
-/// The principal that makes a request.
+/// The principal that makes a request. This type cannot represent OIDC users, but `Identity` can.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
@@ -219,7 +219,7 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// Returns the same caller as a [`Subject`], unless it is an OIDC user.
+    /// Converts this identity to a [`Subject`]. Returns `None` for an OIDC user.
     pub fn into_subject(self) -> Option<Subject> {
         match self {
             Self::Administrator => Some(Subject::Administrator),
@@ -328,7 +328,7 @@ impl fmt::Display for What<'_> {
     }
 }
 
-/// Truncates an unvalidated name to the maximum length of a valid one, for use in errors and logs.
+/// Truncates an unvalidated name to the maximum length of a valid name, for use in errors and logs.
 pub fn quoted(name: &str) -> Cow<'_, str> {
     if name.len() <= QUOTED_BYTES_MAX {
         return name.into();
@@ -345,8 +345,8 @@ pub fn fits(pattern: &str, name: &str) -> bool {
 }
 
 /// Returns the source topic of a dead-letter topic by removing the dead-letter suffix from `name`.
-/// Any other name is returned unchanged. A dead-letter topic has the same owner as its source
-/// topic.
+/// Any other name is returned unchanged. A dead-letter topic belongs to the same tenant as its
+/// source topic.
 pub fn source_topic(name: &str) -> &str {
     name.trim_end_matches(DEAD_LETTERS)
 }
@@ -458,7 +458,8 @@ impl GrantSpec {
         }
     }
 
-    /// Returns whether the grant has anything that a [`Grant`] cannot express.
+    /// Returns whether this grant uses anything that [`Grant`] lacks: users, user groups or the
+    /// `monitor` permission.
     pub fn is_extended(&self) -> bool {
         Self::from(self.to_grant()) != *self
     }

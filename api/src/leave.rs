@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The request that a broker receives from the caller that wants to stop it.
+/// A request that asks a broker whether it can be stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaveRequest {
     /// Allow the stop immediately, even if it is unsafe.

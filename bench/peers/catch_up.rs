@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 const READERS: usize = 4;
 /// The number of connections to each broker that publish the backlog.
 const PUBLISHERS: usize = 16;
-/// How long a read waits for records, in milliseconds. A read may have to wait because a follower
-/// can learn of the last commit slightly later than the publisher does.
+/// How long a read waits for records, in milliseconds. A read from a follower may have to wait,
+/// because the follower can learn of a commit after the publisher has received its acknowledgement.
 const WAIT_MS: i32 = 5_000;
 
 /// Returns the number that is encoded in the test record at this partition and offset.

@@ -44,9 +44,9 @@ pub(crate) async fn run(
     let publish = async |first: u32, mut client: Client| {
         for number in (first..total).step_by(PUBLISHERS as usize) {
             let mut since = begun + Duration::from_secs(number.into()) / rate;
-            // If the publisher is early, it sleeps, and latency is measured from the end of the
-            // sleep to exclude the timer's own delay. If the publisher is late because the system
-            // under test was slow, latency is measured from the scheduled time.
+            // If the publisher is early, it sleeps. Latency is then measured from the end of the
+            // sleep, to exclude the timer's own delay. If a slow broker has made the publisher
+            // late, latency is measured from the scheduled time.
             if Instant::now() < since {
                 tokio::time::sleep_until(since.into()).await;
                 since = Instant::now();

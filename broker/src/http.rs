@@ -117,8 +117,7 @@ impl Api {
 
 const PUBLISH: &str = "/topics/{topic}/publish";
 
-/// Returns the topic that a request publishes to, if the request is a publish that can bypass the
-/// middleware.
+/// If `request` is a publish that can bypass the middleware, returns its topic.
 fn published_to(request: &Request) -> Option<String> {
     let path = request.uri().path();
     let path = path.strip_prefix("/v1").unwrap_or(path);
@@ -189,9 +188,9 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     } else {
         router
     };
-    // This layer must run before the CORS layer, because it handles the preflight requests from web
-    // pages that other brokers serve. The CORS layer knows only the configured origins, and would
-    // otherwise respond to those requests itself.
+    // This layer handles preflight requests from web pages that other brokers serve. It must run
+    // before the CORS layer, which knows only the configured origins and would otherwise handle
+    // those requests itself.
     let router = router.layer(from_fn_with_state(
         Arc::new(origins),
         origin::refuse_foreign,
@@ -401,8 +400,8 @@ impl Stamp {
         id.set_sensitive(true);
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(REQUEST_ID_HEADER), id);
-        // If the cluster id was unknown when the request arrived, read it again. The broker may
-        // have joined its cluster in the meantime.
+        // If this broker did not know its cluster id when the request arrived, look again. The
+        // broker may have joined its cluster in the meantime.
         if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
             cluster_id::add(headers, cluster);
         }
@@ -410,10 +409,11 @@ impl Stamp {
         response
     }
 
-    /// Closes the connection in two cases: the response is a server error while this broker is cut
-    /// off from the cluster, or the broker was at its connection limit when it accepted the
-    /// connection. A retry on the same connection would fail again, whereas a load balancer can
-    /// send a new connection to another broker.
+    /// Closes the connection if a retry on it would fail too. A load balancer can then send the
+    /// client's new connection to another broker. This applies in two cases:
+    ///
+    /// - The response is a server error, and this broker is cut off from the cluster.
+    /// - This broker was at its connection limit when it accepted the connection.
     fn close_if_unusable(
         &self,
         connection: &Connection,

@@ -136,9 +136,9 @@ impl Drop for Cluster {
     }
 }
 
-/// Reserves a free port by binding a socket to it without listening. Linux then does not give that
-/// port to other sockets that request any free port. A broker that is configured with the port can
-/// still listen on it, because the socket sets `SO_REUSEADDR`.
+/// Reserves a free port by binding a socket to it without listening. Linux then does not assign
+/// that port automatically to other sockets. A broker can still bind the port explicitly, because
+/// the socket sets `SO_REUSEADDR`.
 fn reserved_port() -> TcpSocket {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();

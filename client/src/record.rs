@@ -186,10 +186,9 @@ impl NewRecord {
         self
     }
 
-    /// Marks the record as a copy of a Kafka record. Brokers before 0.3.0 reject such a record, and
-    /// so does a producer that is configured to delay its records. In one call of
-    /// [`crate::producer::Producer::publish_many`], either all records must be such copies, or
-    /// none.
+    /// Marks the record as a copy of a Kafka record. Brokers before 0.3.0 reject such copies, and
+    /// so do producers that are configured with a delay. One call of
+    /// [`crate::producer::Producer::publish_many`] must not mix copies with other records.
     #[must_use]
     pub fn kafka_form(mut self, form: KafkaForm) -> Self {
         self.kafka = Some(Box::new(form));

@@ -1,10 +1,9 @@
-//! Decides which namespaces the operator serves, and which tenant each name on the brokers belongs
-//! to. This module does no IO.
+//! Decides which namespaces the operator serves, and which tenant a topic or group belongs to. This
+//! module does no IO.
 //!
-//! The prefix of a topic's name determines the topic's tenant. A topic also stores an owner, which
-//! names the Kubernetes object that manages it, but the owner does not determine the tenant.
-//! Members of a tenant can set any owner on the tenant's topics through the API. So if a topic has
-//! one tenant's prefix, an owner in another namespace cannot be trusted.
+//! Only the prefix of a topic's name determines its tenant. A topic also stores an owner, which
+//! names the Kubernetes object that manages the topic. But a tenant's members can set that owner to
+//! any value through the API. An owner outside the tenant's namespace therefore cannot be trusted.
 
 use crate::config::Watched;
 use pubsub_core::access::source_topic;
@@ -74,7 +73,8 @@ impl Tenancy {
         }
     }
 
-    /// Returns the prefix of a namespace, which is empty unless it is a tenant.
+    /// Returns the prefix of the namespace's tenant, or an empty string if the namespace is not a
+    /// tenant.
     pub fn prefix(&self, namespace: &str) -> &str {
         match self.standing(namespace) {
             Standing::Tenant(prefix) => prefix,
@@ -88,15 +88,16 @@ impl Tenancy {
         !prefix.is_empty() && source_topic(topic).starts_with(prefix)
     }
 
-    /// Returns whether a topic belongs to another tenant.
+    /// Returns whether `topic` belongs to a tenant other than `namespace`.
     pub fn is_foreign_topic(&self, namespace: &str, topic: &str) -> bool {
         self.is_foreign_group(namespace, source_topic(topic))
     }
 
-    /// Returns whether a group has the prefix of a tenant other than `namespace`.
+    /// Returns whether `group` has the prefix of a tenant other than `namespace`.
     ///
-    /// Tenants that were created through the API have no namespace. Their groups do not count as
-    /// foreign for the operator's own namespace, which may declare resources for those tenants.
+    /// Tenants that were created through the API have no namespace, but the operator's own
+    /// namespace may declare resources for them. So if `namespace` is the operator's own, their
+    /// prefixes are ignored.
     pub fn is_foreign_group(&self, namespace: &str, group: &str) -> bool {
         let others = self.tenants.iter().filter(|(other, _)| *other != namespace);
         let unmanaged = self.unmanaged.iter().filter(|_| namespace != self.home);
@@ -125,8 +126,8 @@ pub fn not_a_tenant(namespace: &str) -> String {
     )
 }
 
-/// Returns the status message for a resource whose tenant the brokers have not accepted yet. It
-/// accompanies the status reason [`TENANT_NOT_READY`].
+/// Returns the status message for a resource that is waiting for the brokers to accept its tenant.
+/// It accompanies the status reason [`TENANT_NOT_READY`].
 pub fn tenant_not_ready(namespace: &str) -> String {
     format!(
         "the brokers have not accepted Tenant {namespace} yet; `kubectl describe tenantusage` shows why"

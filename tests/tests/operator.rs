@@ -46,7 +46,7 @@ async fn space(name: &str) -> Space {
     ApiServer::shared().await.namespace(name).await
 }
 
-/// Sends a request to a cluster's first broker, which must succeed.
+/// Sends a request to a cluster's first broker, and checks that the request succeeds.
 async fn ask(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {
     let content = if body.is_null() {
         Content::default()

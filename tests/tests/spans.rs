@@ -75,8 +75,8 @@ fn headers(taken: &TakenRecord) -> HashMap<String, String> {
     serde_json::from_str(taken.record.headers.get()).unwrap()
 }
 
-/// Runs a worker until its handler has been called `calls` times. For each call, returns the
-/// record, and the trace context that the handler saw after it had awaited a future.
+/// Runs a worker until its handler has been called `calls` times. Returns each call's record, with
+/// the trace context that was current in the handler after an `await`.
 async fn work(
     client: &Client,
     topic: &str,

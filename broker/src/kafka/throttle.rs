@@ -1,6 +1,6 @@
 //! Throttles a connection whose tenant exceeds a rate quota, as in KIP-219. The response is sent
 //! immediately with a throttle time, and no request is read until that time has passed. No batch is
-//! rejected, so a producer's sequence has no gaps.
+//! rejected, so throttling causes no gaps in a producer's sequence numbers.
 
 use super::frames::{Frame, FrameError, Frames};
 use crate::service::Service;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::time::Instant;
 
-/// The maximum throttle time reported to a client, in milliseconds. With a longer one, the client
-/// would keep sleeping even after its quota was raised.
+/// The maximum throttle time reported to a client, in milliseconds. With a longer time, a client
+/// could keep sleeping long after its quota was raised.
 const THROTTLE_MS_MAX: u64 = 20_000;
 /// The maximum time that a connection is muted, in milliseconds. No requests are read from a muted
 /// connection.
@@ -35,7 +35,8 @@ impl Throttle {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Mutes the connection if a quota is exceeded, and returns the throttle time of its response.
+    /// If a quota is exceeded, mutes the connection, so that no requests are read from it for a
+    /// while. Returns the throttle time to put in the response, in milliseconds.
     pub(super) fn mute(&self, exceeded: Option<Exceeded>) -> i32 {
         let Some(exceeded) = exceeded else { return 0 };
         let throttle_ms = i32::try_from(exceeded.wait_ms.min(THROTTLE_MS_MAX)).unwrap_or(i32::MAX);
@@ -64,9 +65,9 @@ impl Throttle {
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
         if login_deadline.is_none() && !frames.holds_memory() && service.has_tenants() {
-            // Wait for the start of the next request before sleeping, so that a disconnect is
-            // detected. A client that has disconnected then no longer counts against the connection
-            // quota.
+            // Wait for the start of the next request before waiting out the throttle time. This
+            // detects a client that has disconnected, so that it stops counting against the
+            // connection quota.
             let Some(api) = frames.next_api().await? else {
                 return Ok(None);
             };

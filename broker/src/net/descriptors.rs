@@ -53,7 +53,8 @@ pub(crate) enum Port {
 pub(crate) struct Admission {
     port: Port,
     reserve: Arc<Semaphore>,
-    /// The connections that may still hold a permit from `reserve`, oldest first.
+    /// The connections that were given a permit from `reserve`, oldest first. Some may have
+    /// released it since.
     in_reserve: VecDeque<Connection>,
     warned_at: Option<Instant>,
 }

@@ -19,8 +19,8 @@ pub(crate) struct ServiceError(pub(crate) Box<Problem>);
 /// The validation error kind for an unknown field.
 pub(crate) const UNKNOWN_FIELD: &str = "extra_forbidden";
 
-/// The maximum length of a text in an error, in bytes. Texts may quote a request, which can be
-/// megabytes long.
+/// The maximum length of each string in an error, in bytes. These strings may quote a request,
+/// which can be megabytes long.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// The result of a service operation or handler.
@@ -79,8 +79,8 @@ impl ServiceError {
         self
     }
 
-    /// Adds the broker that should handle the request, and the base URL of its client listener, to
-    /// the error. That broker is the partition's leader, or the controller for an admin request.
+    /// Adds to the error the broker that should handle the request, and that broker's client URL.
+    /// The broker is the partition's leader or, for an admin request, the controller.
     pub(crate) fn leader(mut self, leader: Option<BrokerId>, api_base: Option<String>) -> Self {
         self.0.leader = leader;
         self.0.leader_api_base = api_base;

@@ -61,9 +61,9 @@ impl Service {
         TenantDescription::new(name.to_owned(), tenant, self.tenant_usage(name))
     }
 
-    /// Rejects a change that chooses the brokers for a tenant's topic, unless the caller manages
-    /// all topics. With such changes, a tenant could overload one broker, move replicas endlessly,
-    /// or prevent a broker from being drained.
+    /// Rejects a change that chooses the brokers for a tenant's topic, unless the caller has
+    /// permission to manage all topics. Otherwise a tenant could overload one broker, move replicas
+    /// endlessly, or prevent a broker from being drained.
     pub(super) fn may_place(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
         let Change::Topic {
             name,

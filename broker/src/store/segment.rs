@@ -107,9 +107,9 @@ impl Segments {
     pub(super) fn drop_cache(&self, id: i64) {
         let file = self.file(id);
         let mut slot = file.lock();
-        // If only `self.open` and this function hold a reference to the file, drop the cache by
-        // closing the connection. With more references, the segment may be open for appends, so the
-        // connection must stay open and is only told to release its memory.
+        // Two references mean that only `self.open` and this function use the file, so the
+        // connection can be closed. With more references, the segment may be open for appends. In
+        // that case keep the connection and only release its memory.
         if Arc::strong_count(&file) == 2 {
             *slot = None;
         } else if let Some(sql) = &*slot {
@@ -118,8 +118,8 @@ impl Segments {
         }
     }
 
-    /// Creates a segment's empty journal, and syncs the directory. SQLite would do both, but it
-    /// ignores a failure of that sync.
+    /// Creates a segment's empty journal file, and syncs the directory. SQLite would do both
+    /// itself, but it ignores a failure of that sync.
     pub(super) fn create_journal(&self, id: i64) -> rusqlite::Result<()> {
         let created = std::fs::File::options()
             .create(true)
@@ -150,8 +150,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Returns the batches of an extent that overlap `wanted`. Stops after the batch that reaches
-    /// `bytes_max`, or before an unreadable one.
+    /// Returns the batches of `extent` that have offsets in `wanted`. Stops once their total size
+    /// reaches `bytes_max`, or before an unreadable batch.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the first batch is missing or unreadable.
@@ -176,8 +176,8 @@ impl Segments {
             Err(error) if is_passing(&error) && path.exists() => return Err(error.into()),
             Err(error) => format!("it can't be read from {}: {error}", path.display()),
         };
-        // SQLite does not report which row it could not read, so read the header alone to find the
-        // batch's base offset.
+        // The error must name the unreadable batch, but SQLite does not report which row failed.
+        // Read only that batch's header to find its base offset.
         let holder = || {
             self.rows(partition, extent, wanted.clone(), (Columns::Header, 1))
                 .ok()?
@@ -191,7 +191,8 @@ impl Segments {
         })
     }
 
-    /// Calls `visit` with each batch of an extent that overlaps `wanted`, until it returns false.
+    /// Calls `visit` with each batch of `extent` that has offsets in `wanted`. Stops when `visit`
+    /// returns false.
     pub(super) fn walk(
         &self,
         partition: TopicPartition,
@@ -224,8 +225,8 @@ impl Segments {
         if holder.first().is_none_or(|row| row.header.base != at) {
             return Ok(None);
         }
-        // An extent in a file migrated from a release without segments may hold gigabytes, so
-        // reading all batch sizes could be slow. Measure only the side of `at` that has fewer
+        // Reading all batch sizes could be slow, because an extent that was migrated from a release
+        // without segments may hold gigabytes. Measure only the side of `at` that has fewer
         // offsets. If that side exceeds `MEASURED_BYTES_MAX`, estimate its size.
         let reads_left = at - extent.start <= extent.end - at;
         let side = if reads_left {

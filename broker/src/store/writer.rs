@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 /// the process stops.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(30);
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
-/// If the head was last flushed less than this long ago, the rows of deleted batches are left in
-/// the head table. Another flush is then likely to follow soon, and it empties the whole table.
+/// If the head was flushed within this time, the writer does not remove the rows of deleted batches
+/// from it. Another flush is likely to follow soon, and a flush empties the whole head table.
 const BUSY_HEAD: Duration = Duration::from_secs(60);
 /// Maximum number of obsolete rows (rows of deleted batches) that one [`Job::Save`] removes from
 /// the head.
@@ -41,8 +41,8 @@ pub(super) enum Job {
         done: Done,
     },
     NameTopics(Vec<(TopicId, TopicName)>),
-    /// Update the replicas' rows in the table `part` that are out of date, and remove the rows of
-    /// deleted batches from the head.
+    /// Update the outdated rows of the table `part`, which has one row per replica. Also remove the
+    /// rows of deleted batches from the head.
     Save(oneshot::Sender<()>),
     Close,
 }
@@ -56,7 +56,7 @@ impl Job {
     }
 }
 
-/// What one commit writes to one topic.
+/// The size of one commit's writes to one topic, and the partitions that they go to.
 #[derive(Default)]
 struct TopicShare {
     bytes: u64,
@@ -158,9 +158,9 @@ impl Writer {
         commit_group(committer, group, &BTreeMap::new())
     }
 
-    /// Returns the topics whose batches in this group of jobs are written directly into segments
-    /// instead of the head. Every value in the map is `true`, which tells the appender to give the
-    /// topic a segment of its own.
+    /// Returns the topics whose batches in `group` bypass the head and go directly into segments.
+    /// Every value in the map is `true`, which makes the appender give the topic a segment of its
+    /// own.
     fn direct_topics(&self, group: &[Job], sync_time: Duration) -> BTreeMap<TopicId, bool> {
         let tuning = self.shared.tuning;
         let writes = || group.iter().flat_map(Job::writes);

@@ -1,5 +1,5 @@
-//! Notifies the user when no broker responds to a request that is still being retried, and when a
-//! broker responds again.
+//! Notifies the user when a request is being retried because no broker responds, and again when a
+//! broker responds.
 
 use super::CallError;
 use std::pin::pin;
@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 /// The user is notified if a request has had no response for this long.
 const TOLD_AFTER: Duration = Duration::from_millis(800);
-/// The upper limit of the time after which the user is notified of a slow response. That time
-/// doubles after each such notice, so that a broker that is always slow does not cause constant
-/// notices.
+/// The upper limit of the delay after which a slow response causes a notice. The delay doubles
+/// after each such notice, so that a broker that is always slow does not cause constant notices.
 const SLOW_TOLD_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// A notification that a request is waiting for a response, or that a broker has responded again.
@@ -125,9 +124,9 @@ impl Told {
         Some(Notice::Waiting { last })
     }
 
-    /// Handles a response, and returns whether it ends the outage that was reported to the user.
-    /// The outage ends if the request was itself delayed (`waited`), or if it started after the
-    /// outage was reported.
+    /// Handles a response, and returns whether it ends the outage that was reported to the user. It
+    /// does if the request started after the report, or if the request waited long enough for a
+    /// notice (`waited`).
     fn answered(&self, begun: Instant, waited: bool) -> bool {
         let mut state = self.lock();
         let is_news = state.since.is_some_and(|since| waited || begun >= since);

@@ -12,21 +12,22 @@ use crate::Mono;
 use crate::ids::{At, BrokerId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of partitions whose leadership is returned to the preferred replicas at the
-/// same time, as one group. It bounds the size of a metadata change, and how many partitions are
-/// paused at once.
+/// The maximum number of partitions that are handed back to their preferred leaders at the same
+/// time. It limits the size of a metadata change, and the number of partitions that are paused at
+/// once.
 pub(super) const GROUP_MAX: usize = 100;
 
 /// The controller's progress in returning the leadership of partitions to their preferred replicas.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
-    /// The partitions in the group whose leadership is currently being returned to the preferred
-    /// replicas. Each is still waiting for its current leader to pause publishes.
+    /// The partitions that are currently being handed back to their preferred leaders. Each is
+    /// still waiting for its current leader to pause publishes.
     group: Vec<TopicPartition>,
     next_group: Mono,
     /// Partitions that are exempt from balancing, and until when.
     held: BTreeMap<TopicPartition, Mono>,
-    /// The position of the latest image in which the running rebalance found no move to start.
+    /// The epoch and version of the latest image in which the running rebalance found no replica
+    /// move to start.
     pub(super) rebalanced: Option<At>,
 }
 
@@ -68,7 +69,8 @@ impl Balance {
         self.group.retain(|other| *other != partition);
     }
 
-    /// Makes a partition subject to balancing again, because its preferred leader has changed.
+    /// Ends a partition's exemption from leader balancing. Called when a rebalance changes the
+    /// partition, because its preferred leader may then be different.
     pub(super) fn release(&mut self, partition: TopicPartition) {
         self.held.remove(&partition);
     }
@@ -88,9 +90,9 @@ impl Balance {
             !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
         });
         self.group = due.take(GROUP_MAX).collect();
-        // Exclude the selected partitions from leader balancing for a while. Otherwise a partition
-        // whose handover keeps failing would be selected and paused in every round, and would keep
-        // other partitions from being selected.
+        // Exclude the selected partitions from later selections for a while. Otherwise a partition
+        // whose handover keeps failing would be selected and paused again and again, at the expense
+        // of other partitions.
         self.held.extend(
             self.group
                 .iter()
@@ -111,8 +113,8 @@ fn to_preferred(
     let preferred = entry.preferred()?;
     let fit =
         stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
-    // Do not move leadership if too few ISR members are alive, because the publishes in flight
-    // could not be committed before the handover.
+    // Leadership is handed over only after the publishes in flight are committed. They cannot be
+    // committed if too few ISR members are alive, so keep the leader in that case.
     let commits = image.count_alive(&entry.isr) >= size(entry.floor(&topic.config));
     if !fit || !commits || entry.leader? == preferred {
         return None;

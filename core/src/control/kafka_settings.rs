@@ -1,12 +1,11 @@
 //! Maps a topic's configuration to and from Kafka's topic settings.
 //!
-//! Seven Kafka settings correspond to fields of [`TopicConfig`]. These settings are called views.
-//! For a view, the broker's behavior depends only on the field.
+//! Seven Kafka settings, called *views*, correspond to fields of [`TopicConfig`]. For these
+//! settings, the broker's behavior depends only on the field. All other Kafka settings are stored
+//! only in the map [`TopicConfig::kafka_settings`].
 //!
-//! A view's value is also stored in the map [`TopicConfig::kafka_settings`] if the value could not
-//! be reconstructed from the fields alone. Examples are `retention.ms=-1`, and a retention limit
-//! that has no effect because of `cleanup.policy=compact`. Kafka settings that are not views exist
-//! only in that map.
+//! That map also stores a view's value if the fields alone could not reproduce it. Examples are
+//! `retention.ms=-1`, and a retention limit that has no effect because of `cleanup.policy=compact`.
 
 mod definitions;
 
@@ -134,7 +133,7 @@ fn number(values: &Values, name: &str) -> Option<i64> {
     values.get(name)?.parse().ok()
 }
 
-/// Returns a copy of `config` in which exactly these Kafka settings are set.
+/// Returns a copy of `config` whose explicitly set Kafka settings are replaced by `values`.
 fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     // Reads a Kafka setting as an optional limit. Kafka allows 0, but the fields of `TopicConfig`
     // require at least 1, so 0 becomes 1. A negative number means no limit.
@@ -167,10 +166,11 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     next
 }
 
-/// Converts a `max.message.bytes` value to `max_record_bytes`. Kafka's default value is slightly
-/// above `RECORD_BYTES_MAX`, this broker's default limit. Values up to Kafka's default are capped
-/// at `RECORD_BYTES_MAX`, so that explicitly setting Kafka's default does not raise the topic's
-/// limit.
+/// Converts a `max.message.bytes` value to `max_record_bytes`.
+///
+/// Kafka's default is slightly above `RECORD_BYTES_MAX`, Pubsub's default limit. Setting Kafka's
+/// default explicitly must not raise the topic's limit, so values up to that default are capped at
+/// `RECORD_BYTES_MAX`.
 fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
     let is_raised =
         message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
@@ -262,9 +262,9 @@ fn check_supported(values: &Values) -> Result<(), String> {
     }
 }
 
-/// Returns the name of a Kafka setting that contradicts the corresponding field in the same
-/// request. `asked` is the configuration according to the request's fields, and `edited` is the
-/// configuration after its Kafka settings were applied.
+/// Returns the name of a Kafka setting that contradicts the corresponding `TopicConfig` field in
+/// the same request. `asked` is the configuration that the request's fields describe. `edited` is
+/// that configuration with the request's Kafka settings applied.
 pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
     let found = of_fields(edited);
     let wanted = of_fields(asked);
@@ -276,8 +276,8 @@ pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'
         .find(|name| found.get(*name) != wanted.get(*name) && !is_capped(name))
 }
 
-/// Removes the entries of `kafka_settings` that contradict their corresponding fields. Call it
-/// after changing the fields directly.
+/// Removes each entry of `kafka_settings` that contradicts the corresponding field of
+/// `TopicConfig`. Call this function after changing those fields directly.
 pub(super) fn drop_outdated(config: &mut TopicConfig) {
     for name in VIEWS {
         if !config.kafka_settings.contains_key(name) {
@@ -297,8 +297,7 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
 }
 
 /// Removes the entries of `kafka_settings` that correspond to fields of `TopicConfig`. Returns
-/// whether the remaining configuration can be stored in a cluster that does not have
-/// `Feature::TopicExtras` yet.
+/// whether the resulting configuration can be stored without `Feature::TopicExtras`.
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
     config
         .kafka_settings

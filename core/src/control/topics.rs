@@ -1,9 +1,8 @@
 //! Creating, altering and deleting topics, and checking their ownership.
 //!
-//! A topic may have an owner, which is opaque JSON from the program that manages the topic. The
-//! owner's `uid` field distinguishes two programs that claim the same topic. Each check runs
-//! against the same image that the change is applied to, so no other change can happen between the
-//! check and the change.
+//! A topic may have an owner, which is opaque JSON from the program that manages the topic. Owners
+//! are compared by their `uid` field. Ownership is checked on the same image to which the change is
+//! applied, so no other change can come in between.
 
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
@@ -35,8 +34,9 @@ pub(super) struct NewTopic<'a> {
     pub(super) leader: Option<BrokerId>,
 }
 
-/// Returns the operations that create a topic. If the topic already exists with the same partitions
-/// and settings, it is unchanged, except that `take_ownership` replaces its owner.
+/// Returns the operations that create a topic. If the topic already exists with the same partition
+/// count and settings, it is left unchanged. Only its owner is replaced, if `take_ownership` is
+/// set.
 pub(super) fn create(
     image: &Image,
     new: NewTopic<'_>,
@@ -161,8 +161,8 @@ fn create_existing(
         check_claim(entry, config.owner.as_ref(), None, take_ownership)?;
     }
 
-    // Exclude the owner from the comparison of settings, because `check_claim` has already checked
-    // it.
+    // Exclude the topic's owner from the comparison of settings, because `check_claim` has already
+    // checked the owner.
     let wanted = TopicConfig {
         owner: entry.config.owner.clone(),
         ..config.clone()
@@ -251,8 +251,8 @@ pub(super) fn alter(
     }
 
     if !ops.is_empty() {
-        // Estimate the size of the topic's metadata after the change. For the estimate, copies of
-        // the existing partition entries take the place of the partitions that are added.
+        // Estimate the size of the topic's metadata after the change. Assume that the new
+        // partitions' entries are as large as the existing ones.
         let count = change.partitions.map_or(entry.partitions.len(), size);
         let partitions = entry
             .partitions
@@ -287,8 +287,8 @@ fn check_metadata_size(image: &Image, before: usize, after: usize) -> Result<(),
 
 /// Returns the operation that deletes a topic.
 ///
-/// `empty` is set if the topic must be deleted only if it has no records. It lists each partition's
-/// leader and leader epoch at the time when the partition was found to be empty. The deletion is
+/// `empty` is set if the deletion requires the topic to have no records. For each partition, it has
+/// the leader that reported the partition as empty, and that leader's epoch. The deletion is
 /// rejected if any leader or epoch has changed since.
 pub(super) fn delete(
     image: &Image,
@@ -332,8 +332,8 @@ fn owned_by_other(entry: &TopicEntry) -> Refusal {
     }
 }
 
-/// Rejects a request if the topic's owner has a `uid` other than `expected`. Accepts the request if
-/// the topic has no owner or does not exist.
+/// Rejects a request if the topic's owner (the program that manages it) has a `uid` other than
+/// `expected`. Accepts the request if the topic has no owner or does not exist.
 pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<(), Refusal> {
     match image.topic_by_name(name) {
         Some((_, entry)) => check_uid(entry, Some(expected)),
@@ -350,8 +350,9 @@ fn check_uid(entry: &TopicEntry, expected: Option<&str>) -> Result<(), Refusal> 
     }
 }
 
-/// Rejects replacing or removing a topic's owner, unless the request takes ownership or the owner
-/// itself gives up the topic.
+/// Rejects a request that replaces or removes a topic's owner. `claimed` is the owner that the
+/// request sets. The request is allowed if `take_ownership` is set, or if the current owner
+/// (identified by `owner_uid`) removes itself.
 fn check_claim(
     entry: &TopicEntry,
     claimed: Option<&Value>,
@@ -742,9 +743,8 @@ mod tests {
             (2, fixture::config(3, 2), &[][..]),
             (3, fixture::config(3, 2), &["partitions"]),
             (2, old(), &["retention_ms"]),
-            // This case requests a replication factor of 1 with the existing topic's `min_isr`
-            // of 2. That combination is invalid, but the error must only report that the
-            // replication factor differs.
+            // Together with the existing topic's `min_isr` of 2, a replication factor of 1 is
+            // invalid. But the error must report only that the replication factor differs.
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,

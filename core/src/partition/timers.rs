@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 pub(super) enum Timer {
     /// Send a keep-alive request over each idle link to a follower.
     KeepAlive,
-    /// A follower has reported a newer leader epoch. Check whether this broker's image now shows
-    /// that epoch too.
+    /// A follower has reported a newer leader epoch, so this broker may have been replaced as
+    /// leader. Check whether this broker's image has caught up with that epoch.
     Replaced,
     /// Send a partition's records again to a follower that could not accept them.
     Retry(BrokerId, TopicPartition),

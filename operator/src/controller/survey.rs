@@ -64,8 +64,8 @@ fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
     found.or_else(|| (*unanswered >= UNANSWERED_MAX).then(Groups::new))
 }
 
-/// Returns the topics that no `Topic` object or other tool owns. If a topic's stored owner is an
-/// object in a namespace that the operator does not watch, that object is assumed to exist.
+/// Returns the topics that neither a `Topic` object nor another tool owns. The operator cannot see
+/// objects in unwatched namespaces, so it assumes that an owner in such a namespace still exists.
 pub(super) fn unmanaged<'a>(
     owners: &'a BTreeMap<String, Option<Value>>,
     watched: &Watched,

@@ -206,8 +206,8 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
     first.context("no brokers")
 }
 
-/// Reads every replica of every partition of a topic. All records must be committed, and all
-/// replicas must be in sync.
+/// Reads every replica of every partition of a topic. Fails unless all records are committed and
+/// all replicas are in sync.
 async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, PartitionEnding>> {
     let topic = Topic::named(&world.cluster, name);
     let any = *world.cluster.ids().first().context("no brokers")?;

@@ -15,7 +15,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The audience that brokers are configured to require.
 pub(crate) const AUDIENCE: &str = "pubsub";
 
-/// Returns the Unix time `seconds` from now, for use in a claim.
+/// Returns the Unix time `seconds` from now, for use in a JWT claim.
 pub(crate) fn in_seconds(seconds: i64) -> i64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -47,7 +47,7 @@ async fn open_outside_port(cluster: &Cluster, id: u32) -> SocketAddr {
     address
 }
 
-/// Creates a topic, and waits until these brokers know it.
+/// Creates a topic, and waits until every broker in `brokers` knows of it.
 async fn create(cluster: &Arc<Cluster>, brokers: &[u32], settings: &str) -> Topic {
     let topic = Topic::create(
         cluster,

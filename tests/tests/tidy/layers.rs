@@ -96,9 +96,9 @@ fn internal_uses(modules: &Modules, forbidden: impl Fn(&str, &str) -> bool) -> V
     found
 }
 
-/// Returns a message for each use of one of the `paths` (items of other crates) and for each call
-/// of one of the `methods`. Only the top-level modules for whose name `applies` returns true are
-/// searched, including their submodules.
+/// Returns a message for each use of one of the `paths` (items of other crates), and for each call
+/// of one of the `methods`. `applies` selects the top-level modules to search, by name. Their
+/// submodules are searched too.
 fn external_uses(
     modules: &Modules,
     applies: impl Fn(&str) -> bool,

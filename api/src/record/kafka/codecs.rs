@@ -79,7 +79,8 @@ fn unsnapped(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
         add(bytes)?;
         return Ok(plain);
     };
-    // Skip two version fields, which have never changed.
+    // Skip the two version fields in the header of the Java clients' framing. Their values have
+    // never changed.
     let mut rest = framed.get(8..).ok_or(BatchError::Compression)?;
     while !rest.is_empty() {
         let (length, blocks) = rest.split_first_chunk().ok_or(BatchError::Compression)?;

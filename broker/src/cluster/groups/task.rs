@@ -64,7 +64,7 @@ pub(crate) struct Jobs {
     pub(crate) decided: mpsc::Receiver<Decided>,
 }
 
-/// The state of one partition of the internal groups topic that this broker leads. While the
+/// The coordinator's state for one partition of `__groups` that this broker leads. While the
 /// partition's log is being replayed, requests for its groups are queued.
 enum Coordinated {
     Loading {
@@ -82,7 +82,8 @@ enum Coordinated {
     },
 }
 
-/// The task that owns the coordinator state machines of the partitions that this broker leads.
+/// The task that owns the coordinator state machines, one for each partition of `__groups` that
+/// this broker leads.
 pub(crate) struct GroupsTask {
     me: BrokerId,
     inbox: mpsc::Receiver<ToGroups>,
@@ -201,8 +202,8 @@ impl GroupsTask {
         u64::try_from(self.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Drops the partitions that this broker no longer leads in the same epoch, and starts loading
-    /// those that it now leads.
+    /// Stops coordinating each partition of `__groups` in which this broker's leader epoch has
+    /// ended. Starts loading each partition that this broker has begun to lead.
     fn follow_image(&mut self) {
         let Some(image) = self.images.borrow_and_update().clone() else {
             return;
@@ -303,9 +304,8 @@ impl GroupsTask {
             }
             Some(Coordinated::Ready { mut groups, .. }) => {
                 let now = self.now();
-                // Report failure to the state machine twice. The first step fails the operations
-                // that are in flight. The second step fails the operations that were queued behind
-                // them.
+                // Send the state machine two failure inputs. The first fails the operations that
+                // are in flight. The second fails the operations that were queued behind them.
                 for _ in 0..2 {
                     let actions = groups.step(
                         now,

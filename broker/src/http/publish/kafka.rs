@@ -1,5 +1,5 @@
 //! Publishes copies of Kafka records. A record with a `kafka` field is stored in a Kafka batch, so
-//! that both HTTP and Kafka readers see it as it originally was.
+//! that HTTP and Kafka readers get the same contents as from the original record.
 
 use super::Publish;
 use super::body::Body;
@@ -10,12 +10,11 @@ use pubsub_core::record::{Batch, BatchError};
 use pubsub_core::wire::error::ProblemCode;
 
 impl Publish<'_> {
-    /// Checks that the records with a `kafka` field, if the body has any, can be stored in Kafka
-    /// batches.
+    /// Checks that any records with a `kafka` field can be stored in Kafka batches.
     ///
     /// # Errors
-    /// 422 if the publish is delayed, and 503 while some brokers cannot store Kafka batches.
-    /// Nothing was published.
+    /// 422 if the publish specifies a delay, and 503 while some brokers cannot store Kafka batches.
+    /// In both cases nothing is published.
     pub(super) async fn allow_kafka_form(&self, body: &Body<'_>) -> ServiceResult<()> {
         let has_any = match body {
             Body::One(record) => record.kafka.is_some(),

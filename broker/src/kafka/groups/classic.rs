@@ -25,7 +25,8 @@ use std::sync::{Arc, Mutex};
 #[derive(Default)]
 pub(in crate::kafka) struct MemberState {
     has_been_member: AtomicBool,
-    /// The member id that was last issued on this connection, until a join with that id succeeds.
+    /// The member id that was last issued on this connection. It is cleared when a join with that
+    /// id succeeds.
     issued: Mutex<Option<ConsumerId>>,
 }
 
@@ -58,10 +59,9 @@ impl Conversation {
                 "",
             );
         };
-        // Assign the member id before the actual join, so that the client keeps its id even if the
-        // response to that join is lost. The `MemberIdRequired` error returns the id and makes the
-        // client join again with it. Clients that use a JoinGroup version below 4 do not understand
-        // that error.
+        // Reject the first join with `MemberIdRequired`, which returns a member id and makes the
+        // client join again with it. The client then keeps its id even if the response to the
+        // second join is lost. JoinGroup versions below 4 do not support this error.
         if asked.member.is_empty() && asked.instance.is_none() && v >= 4 {
             *self.member.issued() = Some(id.clone());
             return refuse(to, Code::MemberIdRequired, id.as_str());
@@ -205,10 +205,9 @@ impl Conversation {
     }
 }
 
-/// Joins a group. A group has one of two modes: the partitions are assigned either by the
-/// coordinator or by a member. The assignor of the joining member selects the mode. However, a
-/// group that already has members keeps its current mode, provided that the joining member supports
-/// that mode.
+/// Joins a group. Partitions are assigned either by the coordinator or by a member, and the joining
+/// member's assignor selects between these two modes. A group that already has members keeps its
+/// mode, if the joining member supports it.
 async fn join_either(
     service: &Service,
     cx: &Context,

@@ -158,7 +158,7 @@ impl Service {
         Ok(id.filter(|_| self.has_transactions()))
     }
 
-    /// Removes the topics and groups that the caller may not see from a description.
+    /// Removes from `description` the topics and groups that the caller may not see.
     async fn visible_part(
         &self,
         cx: &Context,

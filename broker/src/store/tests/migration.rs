@@ -142,8 +142,8 @@ async fn without_space_for_a_copy_the_old_file_shrinks_while_it_is_rewritten() {
     let dir = TempDir::new().unwrap();
     let batches: Vec<_> = (0..60).map(|base| large(base, 100_000)).collect();
     old_volume(dir.path(), &[(A, batches.clone()), (B, batches.clone())]).await;
-    // Keep the old file open, so that the test can still see how much disk space it used after it
-    // is deleted.
+    // Keep the old file open, so that its disk usage can still be measured after the migration has
+    // deleted it.
     let old = std::fs::File::open(dir.path().join("pubsub.sqlite")).unwrap();
     let opened = open_small(StoreConfig {
         free_bytes_min: Some(u64::MAX / 2),

@@ -14,7 +14,7 @@ pub(super) enum Role {
 #[derive(Clone, Debug)]
 pub(super) struct Holders {
     pub(super) replicas: Vec<usize>,
-    /// The broker that is the preferred leader, or `None` if that broker is being drained.
+    /// The partition's preferred leader, or `None` if that broker is being drained.
     pub(super) leader: Option<usize>,
 }
 
@@ -42,8 +42,9 @@ pub(super) struct Part {
 /// which are lowest when the counts are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Skew {
-    /// Three measures, in order of importance: replicas of a partition that share a zone, the
-    /// imbalance of replicas per broker, and the imbalance of leaderships per broker.
+    /// The imbalance across all topics, in order of importance: replicas that share a zone with
+    /// another replica of their partition, uneven replica counts per broker, and uneven leader
+    /// counts per broker.
     pub(super) overall: [usize; 3],
     /// The imbalance within individual topics: first of replicas per broker, then of leaderships
     /// per broker.
@@ -113,14 +114,15 @@ impl Layout {
         self.totals[role as usize][broker]
     }
 
-    /// Returns how many replicas or leaderships (as selected by `role`) `broker` has in the topic
-    /// that the partition `part` belongs to.
+    /// Returns the number of replicas or leaderships (as selected by `role`) that `broker` has in
+    /// the topic of partition `part`.
     pub(super) fn share(&self, role: Role, part: usize, broker: usize) -> usize {
         self.shares[role as usize][self.parts[part].topic * self.brokers() + broker]
     }
 
-    /// Returns how much a shift of the partition `part` between two brokers would unbalance the
-    /// partition's topic. Returns 0 if the topic's balance would not get worse.
+    /// Returns how much the topic of partition `part` would become unbalanced if the partition's
+    /// replica or leadership moved from broker `from` to broker `to`. Returns 0 if the balance
+    /// would not get worse.
     pub(super) fn harm(&self, role: Role, part: usize, (from, to): (usize, usize)) -> usize {
         (self.share(role, part, to) + 1).saturating_sub(self.share(role, part, from))
     }

@@ -34,16 +34,16 @@ pub const PUBLISHED_HEADER: &str = "dead-letter-published-ms";
 /// have the same id. If a record fails a second time, for example after an offset reset, the new
 /// dead letter has a different id.
 pub const ID_HEADER: &str = "dead-letter-id";
-/// The header that marks a dead letter whose original record was removed by compaction.
+/// The header that marks a dead letter whose original record was removed by compaction before it
+/// could be copied.
 pub const COMPACTED_HEADER: &str = "dead-letter-compacted";
 
 fn text<'a>(headers: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
     headers.get(name)?.as_str()
 }
 
-/// Returns whether a record with these headers is a dead letter that was written to `topic`. The
-/// headers name the topic in which the job failed, and `topic` must be that topic's dead-letter
-/// topic.
+/// Returns whether a record with these headers is a dead letter, and `topic` is the dead-letter
+/// topic to which it was written.
 pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> bool {
     let Some(origin) = text(headers, TOPIC_HEADER) else {
         return false;
@@ -54,9 +54,8 @@ pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> boo
 
 /// Returns whether a record of `topic` is a dead letter that belongs to a group other than `group`.
 ///
-/// `dead_letters_of` lists the topics that are known to use `topic` as their dead-letter topic. The
-/// list is needed because dead letters from older versions have no header that names their
-/// dead-letter topic.
+/// `dead_letters_of` lists the topics that are known to use `topic` as their dead-letter topic. It
+/// is needed for dead letters that older releases wrote, which lack `DESTINATION_HEADER`.
 pub fn is_for_another_group(
     headers: &Map<String, Value>,
     topic: &TopicName,

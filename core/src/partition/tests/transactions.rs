@@ -155,8 +155,9 @@ fn a_producer_with_an_open_transaction_is_not_forgotten() {
     assert_eq!([0, 1, 2, 3].map(is_known), [true, false, false, true]);
 }
 
-/// Computes the expected last stable offset, visible end and aborted offsets by scanning the whole
-/// log. Every batch in `log` must have exactly one record.
+/// Scans the whole log to compute the expected last stable offset, visible end and aborted offsets.
+/// The visible end is the offset after the last record that readers of committed records can see.
+/// Every batch in `log` must have exactly one record.
 fn scanned(log: &[Batch], view: &ReplicaView) -> (Offset, Offset, Vec<Offset>) {
     let committed = log
         .iter()

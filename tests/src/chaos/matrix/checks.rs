@@ -186,9 +186,11 @@ fn is_series_of(entry: &Value, line: &str) -> bool {
         && ["broker", "cause", "peer"].into_iter().all(has_label)
 }
 
-/// Returns a violation for each client of the workload that had no successful request in the second
-/// half of the time allowed for recovery (`RECOVERY + WORKLOAD_TIMEOUT` from the start of the
-/// fault). Earlier successes are ignored, because the fault may not have taken effect yet.
+/// Returns a violation for each client of the workload that did not recover from the fault.
+///
+/// The time allowed is `RECOVERY + WORKLOAD_TIMEOUT` from the start of the fault. A client needs a
+/// successful request in the second half of that time. Earlier successes are ignored, because the
+/// fault may not have taken effect yet.
 pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
     let allowed =
         u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");

@@ -309,9 +309,9 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     world.start(old);
     until_in_sync(world, cast.partition, old, true)?;
     world.run_for(1_000)?;
-    // Hold back the former leader's response to a keep-alive (a replication request without
-    // records) until the new leader has appended another record. The response proves only that the
-    // two logs matched when the keep-alive was sent.
+    // Delay the former leader's response to a keep-alive (a replication request without records)
+    // until the new leader has appended another record. The new leader must not treat the response
+    // as confirming that record, because the keep-alive was sent before the append.
     let probed = Cell::new(false);
     world.network.rule(move |packet| {
         if let Body::Push { request, .. } = &packet.body

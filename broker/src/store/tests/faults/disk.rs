@@ -270,10 +270,10 @@ impl Trace {
     /// Returns the file and directory changes among the first `count` events. Each change is paired
     /// with whether it is durable after those `count` events.
     fn changes(&self, count: usize) -> impl Iterator<Item = (&Change, bool)> {
-        // A change is durable if the first sync of its file or directory after the change
-        // succeeded. A later sync does not help, because Linux does not write the pages again after
-        // a failed sync. Iterate backward, so that `files` and `directories` always hold the result
-        // of that first sync when a change is reached.
+        // A write is durable if the first sync of its file after the write succeeded. A later sync
+        // does not help, because Linux does not write the pages again after a failed sync. Iterate
+        // backward, so that `files` holds the result of that first sync when the write is reached.
+        // A directory change is durable after any later successful sync of the directory.
         let mut files = vec![false; self.files.len()];
         let mut directories = Vec::<&str>::new();
         let mut changes = Vec::new();
