@@ -357,8 +357,8 @@ impl Batch {
         self.starts().map(|start| self.record_at(start))
     }
 
-    /// Like [`Batch::records`], but yields the records' positions, for callers that access
-    /// individual records later.
+    /// Like [`Batch::records`], but yields the byte position at which each record starts, so that
+    /// the caller can access individual records later.
     pub fn starts(&self) -> impl Iterator<Item = RecordStart> {
         let mut at = HEADER_BYTES;
         let count = if self.is_plain() { self.count() } else { 0 };
@@ -373,8 +373,8 @@ impl Batch {
         })
     }
 
-    /// Returns the record at the given position. The position must come from [`Batch::starts`] of
-    /// this same batch.
+    /// Returns the record that starts at the given byte position. The position must come from
+    /// [`Batch::starts`] of this same batch.
     pub fn record_at(&self, RecordStart(at): RecordStart) -> Record<'_> {
         let base_timestamp = self.base_timestamp_ms();
         let end = at + 4 + u32_at(&self.bytes, at) as usize;

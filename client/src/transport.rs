@@ -46,19 +46,19 @@ use verdict::{Failure, Verdict, judge};
 pub struct TransportConfig {
     /// The timeout for establishing a TCP connection, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// The timeout for one response other than a long-poll, from the first byte sent to the last
-    /// byte received.
+    /// The timeout for one attempt of a request, from the first byte sent to the last byte
+    /// received. Requests that have their own timeout, such as long-polls, do not use it.
     pub answer_timeout: Duration,
-    /// The backoff between attempts, and their deadline.
+    /// The backoff between attempts, and the deadline after which retries stop.
     pub retry: RetryPolicy,
     /// The CA certificates (PEM) for verifying `https://` brokers. If empty, the system's
     /// certificates are used.
     pub ca_pem: Vec<Vec<u8>>,
     /// The credentials that authenticate the client. By default they come from the environment.
     pub credentials: Credentials,
-    /// Whether to require TLS when the client authenticates with the cluster secret. If `false`,
-    /// such a client falls back to plaintext for brokers that do not support TLS based on that
-    /// secret.
+    /// Applies only if the client authenticates with the cluster secret, which it then also uses
+    /// for TLS. If `true`, TLS is required. If `false`, the client falls back to plaintext for
+    /// brokers that do not support this kind of TLS.
     pub encrypted_only: bool,
     /// A callback for showing connection problems to the user. It is called within a second if no
     /// broker responds to a request, and again when a broker responds. To detect failures, programs
@@ -103,7 +103,7 @@ pub struct Answer {
     pub body: Bytes,
     /// The number of attempts that failed before this one.
     pub retries: u32,
-    /// The number of failed attempts that may have been applied anyway.
+    /// The number of failed attempts with an unknown outcome. A broker may have applied them.
     pub unknown_tries: u32,
 }
 
@@ -210,8 +210,8 @@ pub struct Transport {
     told: Arc<Told>,
 }
 
-/// One transport's list of brokers. `version` is the version of the shared address list in
-/// `Cluster` from which this list was last updated.
+/// One transport's own list of brokers. The list is updated from the address list in `Cluster`,
+/// which transports share. `version` is that list's version at the last update.
 #[derive(Clone, Debug)]
 struct Book {
     brokers: BrokerBook,
@@ -276,7 +276,8 @@ impl Transport {
     }
 
     /// Returns a transport that shares this one's connections and known addresses, but selects its
-    /// broker independently and discovers the other brokers.
+    /// broker independently. Unless this transport is restricted to one broker, the new transport
+    /// also discovers other brokers.
     #[must_use]
     pub fn fork(&self) -> Self {
         let book = self
@@ -339,7 +340,7 @@ impl Transport {
     }
 
     /// Returns the URL to use for an address that a broker reported. A client that was configured
-    /// with HTTPS keeps using it, so that its token is not sent in plaintext.
+    /// with HTTPS uses HTTPS for this address too, so that its token is not sent in plaintext.
     fn named(&self, url: &str) -> Option<String> {
         let url = base_url(url).ok()?;
         Some(if self.secured {
@@ -349,7 +350,7 @@ impl Transport {
         })
     }
 
-    /// Tries the broker at `url` first from now on, if it is known.
+    /// Tries the broker at `url` first from now on, if this transport knows that address.
     pub fn prefer(&self, url: &str) {
         self.with_book(|book| book.prefer(url));
     }

@@ -1,5 +1,5 @@
-//! The control plane of one broker. It combines election, the metadata register, registration,
-//! sessions and gossip in one state machine.
+//! The control plane of one broker. This one state machine handles controller elections, the
+//! replication of cluster metadata, broker registration, sessions and gossip.
 
 mod allowance;
 mod backups;
@@ -96,8 +96,7 @@ pub struct Hard {
     pub storage_id: StorageId,
     /// The number of processes that were started on this volume, including this one.
     pub boot: u64,
-    /// The highest controller epoch that this broker has seen, or in which it has voted for a
-    /// candidate.
+    /// The highest controller epoch in which this broker has voted or accepted a controller.
     pub epoch: ControllerEpoch,
     /// The candidate that this broker voted for in `epoch`. A candidate that restarts with a
     /// different volume counts as a different candidate.
@@ -105,11 +104,11 @@ pub struct Hard {
     /// The newest image that this broker has accepted from a controller. It may not be committed
     /// yet.
     pub accepted: Option<Arc<Image>>,
-    /// The position of the newest image that is known to be committed.
+    /// The epoch and version of the newest image that is known to be committed.
     pub committed: At,
 }
 
-/// The configuration of a control machine. See [`Control::new`].
+/// The configuration of the control state machine. See [`Control::new`].
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
     /// The id of this run of the broker process. It changes with every restart.
@@ -133,20 +132,20 @@ pub struct ControlConfig {
     /// cluster. The list may become known later ([`Input::Genesis`]).
     pub genesis: Option<Vec<BrokerId>>,
     /// Whether the controller hands over its role to a restarted voter with a higher id, once that
-    /// voter has been running for a while. This corresponds to preemption in the Bully algorithm,
-    /// except that the higher voter never takes the role by force.
+    /// voter has been running for a while. This is like preemption in the Bully algorithm, except
+    /// that the controller steps down voluntarily.
     pub preempt: bool,
     /// A factor that multiplies every timeout. It is 1 on a LAN, and higher on overloaded machines
     /// or a WAN.
     pub timeout_scale: u32,
-    /// The seed for all randomness in the machine.
+    /// The seed for all randomness in the state machine.
     pub seed: u64,
     /// The protocol rules that are enabled. Tests can disable individual rules, but all rules are
     /// enabled in production.
     pub rules: Rules,
 }
 
-/// An input to a control machine.
+/// An input to the control state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time has passed. A tick is due at [`Control::deadline`], and extra ticks are harmless.
@@ -169,9 +168,9 @@ pub enum Input {
     /// input is ignored if the founders are already known, or if this broker's volume already
     /// belongs to a cluster.
     Genesis(Vec<BrokerId>),
-    /// Brokers whose addresses this broker has learned from its configuration or from discovery.
-    /// They are added to the known brokers. The list is only a hint. Until this broker is
-    /// registered, it announces itself to the brokers on the list.
+    /// The brokers whose addresses this broker has learned from its configuration or from
+    /// discovery. They are added to the known brokers, but only as a hint. This broker announces
+    /// itself to them until it is registered.
     Peers(Vec<BrokerId>),
     /// A request to the discovery service has completed. The results of one request arrive in this
     /// order: [`Input::Peers`], this input, and then [`Input::Genesis`].
@@ -198,8 +197,8 @@ pub enum Input {
         /// The brokers whose volumes are lost.
         lost: BTreeSet<BrokerId>,
     },
-    /// A leader on this broker requests an ISR change, which is forwarded to the controller. There
-    /// is no reply, because the image shows the result.
+    /// A partition leader on this broker requests an ISR change. The request is forwarded to the
+    /// controller. There is no reply, because the leader sees the result in a later image.
     AlterIsr(AlterIsr),
     /// This broker received a request that requires a higher feature level than the cluster has.
     /// The controller raises the cluster's level once all brokers support the required level.
@@ -254,9 +253,9 @@ pub enum Action {
     /// Refuse new publishes to partitions whose leadership is about to move, and respond with
     /// [`Input::Paused`].
     Pause {
-        /// The controller's request.
+        /// The controller's pause request, which lists the partitions.
         pause: Pause,
-        /// How long to wait for the publishes in flight.
+        /// How long to wait for the publishes in flight to finish, in milliseconds.
         wait_ms: u64,
         /// How long the pause lasts, in milliseconds. If leadership has not moved by then, the
         /// partitions accept publishes again.
@@ -264,8 +263,8 @@ pub enum Action {
     },
     /// An event to log, count and display.
     Event(Event),
-    /// The partition leaderships and the controller role were handed over, or the handover timed
-    /// out.
+    /// The response to `Input::Stop`. This broker has handed over its partition leaderships and its
+    /// role as controller, or the handover has timed out.
     Stopped,
     /// This process must exit, for example because a newer process has its broker id.
     Halt {
@@ -282,8 +281,8 @@ pub enum Command {
     /// and the HTTP API reports `created: false`.
     CreateTopic {
         name: TopicName,
-        /// The id for the new topic. The state machine draws no random ids itself, so its caller
-        /// (the shell) generates this one.
+        /// The id for the new topic. The caller generates it, because the state machine generates
+        /// no random ids.
         id: TopicId,
         /// The requested settings. Omitted settings get their defaults, or keep the values of an
         /// existing topic.
@@ -300,9 +299,9 @@ pub enum Command {
         /// Delete the topic only if its owner has this `uid`, or if it has no owner.
         #[serde(default)]
         owner_uid: Option<String>,
-        /// If set, the leader and leader epoch of each partition at the time when that leader
-        /// reported the partition as empty. The topic is deleted only if all leaders and epochs are
-        /// still the same.
+        /// Set if the deletion requires the topic to be empty. For each partition, it has the
+        /// leader that reported the partition as empty, and that leader's epoch. The topic is
+        /// deleted only if none of these has changed.
         #[serde(default)]
         empty: Option<Vec<(BrokerId, LeaderEpoch)>>,
     },
@@ -317,15 +316,16 @@ pub enum Command {
         /// Whether to replace the topic's current owner.
         take_ownership: bool,
     },
-    /// Adds a replica to every partition of a topic; it joins the ISR once it has caught up.
+    /// Adds a replica on one broker to every partition of a topic. Each new replica joins the ISR
+    /// once it has caught up.
     AddReplica {
         /// The topic's name.
         name: TopicName,
         /// The broker that gets the new replicas.
         broker: BrokerId,
     },
-    /// Removes a replica from every partition of a topic. Rejected if the replica is a leader, or
-    /// if the ISR would fall below its minimum size.
+    /// Removes a broker's replica from every partition of a topic. Rejected if any of these
+    /// replicas is a leader, or if an ISR would fall below its minimum size.
     RemoveReplica {
         /// The topic's name.
         name: TopicName,
@@ -341,7 +341,7 @@ pub enum Command {
         /// Each partition with its target brokers, preferred leader first.
         moves: Vec<(u32, Vec<BrokerId>)>,
     },
-    /// Cancels all of a topic's moves that are in progress. The added replicas are removed, and the
+    /// Cancels all partition moves in progress for a topic. The added replicas are removed, and the
     /// original replicas stay.
     CancelMoves {
         /// The topic's name.
@@ -427,7 +427,7 @@ pub enum Command {
 /// The result of an admin request. It is returned only after it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The position of the image that contains the result.
+    /// The epoch and version of the image that contains the result.
     pub at: At,
     /// The affected topic, or the nil UUID if the command affects no topic.
     pub topic: TopicId,

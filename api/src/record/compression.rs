@@ -93,8 +93,8 @@ impl Batch {
     }
 
     /// Returns a batch with the same records, compressed with `how`. Returns `None` if compression
-    /// would not make the batch smaller, if the batch is already compressed, or if it is not in
-    /// Pubsub's own format.
+    /// would not make the batch smaller. Also returns `None` if the batch is already compressed or
+    /// is not in Pubsub's own format.
     pub fn compressed(&self, how: Compression) -> Option<Self> {
         let frames = (self.form() == 0).then(|| &self.bytes[HEADER_BYTES..])?;
         let length = u32::try_from(frames.len())
@@ -105,9 +105,10 @@ impl Batch {
             .then(|| self.with_frames(self.flags() | how.flags(), &[&length, &compressed]))
     }
 
-    /// Returns a batch with the same records, decompressed and validated. Use [`Batch::dense`]
-    /// instead for a batch from which records were removed (a sparse batch), or for a Kafka batch
-    /// that may not fit into one batch of Pubsub's format.
+    /// Returns a batch with the same records, decompressed and validated.
+    ///
+    /// Use [`Batch::dense`] instead if records may have been removed from the batch. Also use it
+    /// for a Kafka batch that may be too large for one batch in Pubsub's format.
     ///
     /// # Errors
     /// [`BatchError::Compression`] if the frames (the encoded records) cannot be decompressed or

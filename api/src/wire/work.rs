@@ -74,8 +74,8 @@ pub struct TakenRecord {
     pub record: ReadRecord,
 }
 
-/// The deserialization form of a [`TakenRecord`]. It is needed because serde cannot preserve raw
-/// JSON text inside a flattened field.
+/// The form in which a [`TakenRecord`] is deserialized, with all fields at the top level. It is
+/// needed because serde cannot preserve raw JSON text inside a flattened field.
 #[derive(Deserialize)]
 struct FlatRecord {
     receipt: String,

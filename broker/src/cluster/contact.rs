@@ -73,8 +73,8 @@ pub(crate) async fn run(
         } else {
             let sources = contact.tick(&local, &image.brokers.keys().copied().collect());
             for source in sources.into_iter().filter(|source| pending.insert(*source)) {
-                // Include this broker's view of the membership in the request only if this broker
-                // is the controller. Any other broker's view may be outdated.
+                // Include this broker's list of live brokers in the request only if this broker is
+                // the controller. Any other broker's list may be outdated.
                 let own = (local.controller == Some(broker.id())).then(|| local.membership.clone());
                 requests.push(async move {
                     (

@@ -1,13 +1,13 @@
 //! Requests the start and end offsets of partitions from their leaders, with one request per leader
 //! regardless of the number of partitions and readers.
 //!
-//! A follower learns that a record is committed slightly later than the publisher does. When a
-//! reader reaches the end of the local replica, the broker therefore first queries the leader, and
-//! then waits until the local replica has caught up. This is the ReadIndex technique of Raft,
-//! except that the leader does not confirm that it is still the leader.
+//! A follower can learn that a record is committed after the publisher has received its
+//! acknowledgement. So when a reader reaches the end of the local replica, the broker asks the
+//! leader for its end offset. It then waits until the local replica has caught up. This is Raft's
+//! ReadIndex technique, except that the leader does not confirm its leadership.
 //!
 //! A broker that has been cut off from the cluster for a few seconds may have missed new records.
-//! It reports no watermarks for the partitions where that is possible.
+//! It reports no watermarks for the partitions that could be affected.
 
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
@@ -34,7 +34,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a reader waits for the local replica to catch up with the leader.
 const NEWEST_WITHIN: Duration = Duration::from_millis(250);
-/// The delay before retrying when a leader is being replaced.
+/// The delay before a watermark request is retried while the partition's leader is unavailable or
+/// being replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The watermarks that leaders reported, by partition. A partition is omitted if the queried broker
@@ -108,11 +109,11 @@ enum Unheard {
     Unable,
 }
 
-/// Combines the watermark requests of concurrent readers to one leader. Only one request is in
-/// flight at a time, and all readers that arrive in the meantime share the next request.
+/// Combines the watermark requests that concurrent readers send to one leader. Only one request is
+/// in flight at a time, and all readers that arrive in the meantime share the next request.
 ///
-/// Such a reader cannot use the response to the request that is already in flight. That response
-/// may not include a publish that was acknowledged just before the reader arrived.
+/// These readers cannot use the request that is already in flight. Its response may omit a publish
+/// that was acknowledged just before they arrived.
 #[derive(Default)]
 struct Line {
     wanted: Mutex<BTreeSet<TopicPartition>>,
@@ -148,15 +149,14 @@ impl Ends {
         }
     }
 
-    /// Returns the watch channel that holds whether this broker is cut off, and from which brokers.
-    /// Only the contact task, which monitors this broker's contact with the cluster, updates the
-    /// channel.
+    /// Returns the watch channel that shows whether this broker is cut off, and from which brokers.
+    /// Only the task in `cluster::contact` updates the channel.
     pub(crate) fn detached(&self) -> &watch::Sender<Option<Detached>> {
         &self.detached
     }
 
-    /// Returns whether this broker is cut off in such a way that the partition may have records or
-    /// a leader that this broker does not know of. See [`Detached::is_stale`].
+    /// Returns whether this broker is cut off and may therefore have missed new records or a leader
+    /// change in the partition. See [`Detached::is_stale`].
     pub(crate) fn is_stale(&self, partition: TopicPartition) -> bool {
         self.detached.borrow().as_ref().is_some_and(|detached| {
             let image = self.images.borrow();
@@ -264,8 +264,8 @@ impl Ends {
             .collect()
     }
 
-    /// Waits until the local replica shows every record that was acknowledged before this call.
-    /// Gives up after 250 ms, for example if the leader does not respond.
+    /// Waits until readers of the local replica can see every record that was acknowledged before
+    /// this call. Gives up after 250 ms, for example if the leader does not respond.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
@@ -312,8 +312,8 @@ impl Ends {
         Some(())
     }
 
-    /// Requests a partition's ends from a leader, sharing one request with concurrent callers.
-    /// Returns `None` if that broker does not lead the partition.
+    /// Requests a partition's start and end offsets from `leader`, sharing one request with
+    /// concurrent callers. Returns `None` if that broker does not lead the partition.
     async fn ask_with_others(
         &self,
         leader: BrokerId,
@@ -332,8 +332,8 @@ impl Ends {
             tokio::task::yield_now().await;
             let asked_at = Instant::now();
             let mut wanted = std::mem::take(&mut *line.wanted.lock().expect(WHOLE));
-            // Insert the partition again. Another caller may have removed it from the shared set in
-            // order to send a request, and then been cancelled before it received the response.
+            // Insert the partition again. Another caller may have taken it from the shared set for
+            // its own request, and been cancelled before the response arrived.
             wanted.insert(partition);
             let answer = self
                 .ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN)

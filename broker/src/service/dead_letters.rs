@@ -57,8 +57,8 @@ pub(crate) async fn require_destination(
     group: &GroupId,
 ) -> ServiceResult<()> {
     let name = topic.name.as_str();
-    // The default dead-letter topic can be used if its name is short enough. A topic that is itself
-    // a dead-letter topic needs none, because its records are never dead-lettered again.
+    // The default dead-letter topic can be used if its name is short enough. A dead-letter topic
+    // needs no dead-letter topic of its own, because its records are never dead-lettered again.
     if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
         return Ok(());
     }
@@ -81,7 +81,8 @@ pub(crate) async fn require_destination(
     Err(ServiceError::field("value_error", &["body", "topic"], msg))
 }
 
-/// Returns the dead-letter topic, and creates it if necessary.
+/// Returns the dead-letter topic of `source`, and creates it if necessary. `named` overrides the
+/// default name `<source>.dead`.
 pub(crate) async fn dead_letter_topic(
     service: &Service,
     source: &Topic,
@@ -127,13 +128,13 @@ pub(super) fn may_redirect(
 /// topic, if any, and `principal` is the caller that configured it.
 ///
 /// Writing to the default topic `<topic>.dead` normally needs no grant. In two cases, `principal`
-/// must have the required grants:
-/// - The destination is not the default topic.
-/// - The default topic is compacted, so that a dead letter would replace an existing record with
-///   the same key.
+/// needs permission to consume the queue and to publish to the dead-letter topic:
+///
+/// - The dead-letter topic is not the default.
+/// - The default topic is compacted, so a dead letter could replace a record with the same key.
 ///
 /// `principal` is `None` if the settings were stored by release 0.2.0, or while authentication was
-/// off.
+/// off. The first case is then allowed, and the second is rejected.
 pub(crate) fn authorize(
     service: &Service,
     topic: &TopicName,
@@ -217,8 +218,7 @@ pub(super) fn work_status(
     Some(status)
 }
 
-/// If a quota prevents a queue's dead-letter topic from being written or created, returns a message
-/// that explains why.
+/// Returns an explanation if a quota prevents creating or writing to a queue's dead-letter topic.
 fn over_quota(service: &Service, image: &Image, working_on: &WorkingOn) -> Option<String> {
     let source = image.topics.get(&working_on.topic)?;
     let to = match &working_on.settings.dead_letter_topic {

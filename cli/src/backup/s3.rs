@@ -31,15 +31,15 @@ pub(crate) struct StorageArgs {
     retry_for: Duration,
 }
 
-/// Parses an option such as `30d`.
+/// Parses a duration such as `30d`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     amount::milliseconds(text)
         .map(Duration::from_millis)
         .ok_or_else(|| "use a duration such as 12h or 30d".to_owned())
 }
 
-/// Returns the bucket and the prefix of an `s3://` URL, or `None` for a directory. Errors omit the
-/// URL, which may hold a password.
+/// Returns the bucket and the prefix of an `s3://` URL, or `None` if `location` is a local
+/// directory. Error messages omit the URL, because it may contain a password.
 pub(super) fn parse(
     location: &Path,
 ) -> Result<Option<(String, object_store::path::Path)>, Failure> {

@@ -197,8 +197,8 @@ impl Command {
         command.spawn()
     }
 
-    /// Writes the command's input and waits for it to exit. Returns the exit status, the reason if
-    /// the command was stopped, and the last line of its standard error.
+    /// Writes `input` to the command and waits for the command to exit. Returns its exit status,
+    /// the reason if this worker stopped it, and the last line of its standard error.
     async fn follow(
         &self,
         mut child: Child,

@@ -16,7 +16,7 @@ pub(super) enum Outcome {
     Unreachable(String),
 }
 
-/// Additional information from an endpoint's response that accompanies an [`Outcome`].
+/// Details from the response of a push endpoint, which accompany an [`Outcome`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
     /// The beginning of the response body. It is sent to the broker as part of the failure reason.

@@ -1,13 +1,13 @@
 //! Elects the controller with the Bully algorithm (Garcia-Molina 1982). In addition to Bully's
 //! rules, a candidate needs the votes of a majority, and voters persist their votes.
 //!
-//! The ELECTION message also serves as a pre-vote: no broker claims an epoch while a majority is
-//! still in contact with a controller.
+//! The ELECTION message also serves as a pre-vote: no broker becomes a candidate for a new epoch
+//! while a majority is still in contact with a controller.
 //!
-//! Each broker keeps two separate timestamps. `lease` is set only by HEARTBEAT and ACCEPT messages,
-//! and shows whether a controller is alive. `timer` determines when to start the next election, and
-//! is reset by anything that postpones that election. If one timestamp served both purposes, voters
-//! could keep reporting to each other forever that a dead controller is alive (KAFKA-17641).
+//! Each broker keeps two timestamps. `lease` is when it last received a HEARTBEAT or ACCEPT
+//! message, and shows whether a controller is alive. `timer` determines when the next election
+//! starts, and is reset whenever that election is postponed. With a single timestamp, voters could
+//! keep reporting to each other that a dead controller is alive (KAFKA-17641).
 
 use super::Event;
 use super::image::Image;
@@ -236,16 +236,17 @@ impl Control {
         }
     }
 
-    /// Returns `false` if this broker's volume was restored from an older copy. `known` is the last
-    /// start of a process on this volume that another broker has recorded. An older copy is
-    /// recognized because the current start is not a successor of `known`.
+    /// Returns `false` if this broker's volume was restored from an older copy. `known` is the
+    /// latest start on this volume that another broker has recorded. The volume is an older copy if
+    /// this process's start is neither `known` nor a later start.
     pub(super) fn is_whole(&self, known: Option<Start>) -> bool {
         known.is_none_or(|known| self.start().follows(known))
             || self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Returns whether another broker runs on an older copy of its volume, according to this
-    /// broker's image.
+    /// Returns whether the broker `of` runs on a volume that was restored from an older copy. It
+    /// does if `start` is neither the start that this broker's image records for it, nor a later
+    /// one.
     pub(super) fn is_old_copy(&self, of: Voter, start: Start) -> bool {
         let known = self
             .hard
@@ -256,10 +257,11 @@ impl Control {
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Records `from` as the controller that this broker accepts in `epoch`. The caller ensures
-    /// that `epoch` is higher than this broker's epoch, or that it is the current epoch and `from`
-    /// is its only legitimate controller. Returns whether the durable state changed and must be
-    /// persisted.
+    /// Accepts `from` as the controller of `epoch`. Returns whether the durable state changed and
+    /// must be persisted.
+    ///
+    /// `epoch` must not be lower than this broker's epoch. If the two are equal, the caller must
+    /// have checked that `from` is that epoch's legitimate controller.
     pub(super) fn adopt_epoch(&mut self, from: Voter, epoch: ControllerEpoch) -> bool {
         self.see_epoch(epoch);
         let news = epoch > self.hard.epoch

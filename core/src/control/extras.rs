@@ -110,8 +110,8 @@ impl Extras {
 }
 
 impl Change {
-    /// Creates a request to change a topic. Moves the three settings that brokers of release 0.3.0
-    /// expect in `Extras` out of `change` and into that struct.
+    /// Creates a request to change a topic. Moves the partitioner, the deduplication window and the
+    /// Kafka settings from `change` into `Extras`, where brokers of release 0.3.0 expect them.
     pub fn topic(name: TopicName, owner_uid: Option<String>, mut change: TopicChange) -> Self {
         let extras = match &mut change {
             TopicChange::Create { request, .. } => {

@@ -1,8 +1,8 @@
-//! Risks to a cluster that the state of its partitions does not show: missing votes, full disks,
-//! and voters that share a node.
+//! Risks to a cluster that the state of its partitions does not show: brokers that should be voters
+//! but are not, full disks, and voters that share a node.
 //!
 //! This information comes partly from gossip, so it never causes a change to the image. It affects
-//! only health reports, readiness, and the advice on stopping a broker.
+//! only health reports, readiness, and the check of whether a broker can be stopped.
 
 use super::gossip::GossipEntry;
 use super::image::Image;
@@ -13,8 +13,8 @@ use crate::Mono;
 use crate::ids::BrokerId;
 
 impl Risks {
-    /// Finds the risks from an image and from gossip. `founders` are the configured initial voters,
-    /// which the controller makes voters again if they lose their vote.
+    /// Computes the risks from an image and from gossip. `founders` are the configured initial
+    /// voters. If a founder loses its vote, the controller can make it a voter again.
     pub(super) fn of<'a>(
         image: &Image,
         founders: &[BrokerId],
@@ -28,9 +28,8 @@ impl Risks {
                 continue;
             }
             risks.without_vote.insert(*id);
-            // Predict whether the controller will make this broker a voter again. The controller
-            // decides that in `voters::restore`. The conditions here are the same, except that they
-            // omit those that only require time to pass.
+            // Predict whether the controller will make this broker a voter again. These are the
+            // conditions of `voters::restore`, without the ones that are met simply by waiting.
             let restorable = founders.contains(id) && image.is_active(*id) && !entry.rolled_back;
             if restorable && image.voters.keys().all(|voter| image.is_alive(*voter)) {
                 risks.regaining_vote.insert(*id);
@@ -84,7 +83,7 @@ impl Risks {
         votes.chain(disks).chain(self.node_warnings()).collect()
     }
 
-    /// Describes each node that runs several voters.
+    /// Returns a warning for each node (machine) that runs several voters.
     pub fn node_warnings(&self) -> impl Iterator<Item = String> {
         self.shared_nodes.iter().map(|(node, voters)| {
             let ids: Vec<String> = voters.iter().map(BrokerId::to_string).collect();
@@ -122,9 +121,9 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker is waiting for the controller to make it a voter again. A short
-    /// time without a controller, such as an election, does not end the wait. A longer time without
-    /// a controller does, as happens when a majority of the voters is lost.
+    /// Returns whether this broker is waiting for the controller to make it a voter again. The wait
+    /// continues through a short time without a controller, such as an election. It ends if there
+    /// is no controller for longer, for example because a majority of the voters is lost.
     pub(super) fn awaits_vote(&self, now: Mono, risks: &Risks) -> bool {
         let controlled = matches!(self.election.role, Role::Leading(_))
             || now < self.election.lease + self.timing.settle;

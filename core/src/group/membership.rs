@@ -1,5 +1,5 @@
-//! The members of one group, with the current owner, the ownership epoch and the target owner of
-//! each partition.
+//! The members of one group. For each partition, it tracks the current owner, the epoch in which
+//! that owner got the partition, and the target owner.
 //!
 //! Every change of members or partitions starts a new epoch with a new target assignment. A
 //! partition moves to its target owner only after the current owner has released it, or that
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use subscribers::Subscriber;
 
-/// A group that has members.
+/// The members of one group and their assignments. It exists only while the group has members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
     /// The group's epoch. It increases with each change of members or partitions, and is never
@@ -109,7 +109,7 @@ impl Membership {
         self.topics.is_empty() && self.kafka.is_empty()
     }
 
-    /// Returns whether a member has this name.
+    /// Returns whether the group has a member with this name.
     pub(super) fn has(&self, name: &ConsumerId) -> bool {
         self.kafka.contains_key(name)
             || self
@@ -118,7 +118,7 @@ impl Membership {
                 .any(|sharing| sharing.members.contains_key(name))
     }
 
-    /// Returns the size of the group's log record.
+    /// Returns the size in bytes of the log record that stores this membership.
     fn bytes(&self) -> usize {
         serde_json::to_vec(self).expect("plain data").len()
     }
@@ -143,9 +143,8 @@ impl Membership {
             .for_each(|it| it.renew(now));
     }
 
-    /// Removes the members whose session has expired. `epochs` holds the highest epoch that any
-    /// group of this coordinator has used. It is the counter from which the group gets its next
-    /// epoch.
+    /// Removes the members whose sessions have expired. `epochs` is the counter from which the
+    /// group gets its next epoch. All groups of this coordinator share the counter.
     pub(super) fn expire(&mut self, now: Mono, epochs: &mut u64) {
         let is_over = |_: &ConsumerId, it: &mut KafkaMember| {
             it.subscriber.as_ref().is_some_and(|it| it.expires <= now)
@@ -157,8 +156,8 @@ impl Membership {
         });
     }
 
-    /// Removes a member from one topic, or from all topics. A member that rejoined after
-    /// `member_epoch` is not removed.
+    /// Removes a member from `topic`, or from all topics if `topic` is `None`. If `member_epoch` is
+    /// given, a membership that began in a later epoch is kept.
     pub(super) fn leave(
         &mut self,
         (consumer, topic): (&ConsumerId, Option<TopicId>),
@@ -211,8 +210,8 @@ impl Membership {
     }
 
     /// Stores the joining client's Kafka profile (member id, client id, host and assignor) under
-    /// its member name. If another client used the name before, that client's state in Kafka's
-    /// consumer protocol (KIP-848) is dropped.
+    /// its member name. If the name had a different profile, the state that it had in Kafka's
+    /// consumer protocol (KIP-848) is discarded.
     fn note_profile(
         &mut self,
         Joining {
@@ -273,14 +272,16 @@ impl Membership {
     }
 
     /// Admits a new member, or renews the session of an existing member. Then moves the member
-    /// towards its target assignment: it releases the partitions that should move to another
-    /// member, and acquires its target partitions that have no owner.
+    /// towards its target assignment. The member releases partitions that are meant for other
+    /// members, and acquires the unowned partitions that are meant for it.
     ///
     /// # Errors
-    /// [`GroupError::Fenced`] if the member's epoch does not belong to a current membership.
-    /// [`GroupError::TakenOver`] if another instance uses the member's name. [`GroupError::Busy`]
-    /// if no partition is left for the member. [`GroupError::Full`] if the group's record would be
-    /// too large. An error changes nothing.
+    /// - [`GroupError::Fenced`] if the member's epoch does not belong to a current membership.
+    /// - [`GroupError::TakenOver`] if another instance uses the member's name.
+    /// - [`GroupError::Busy`] if no partition is left for the member.
+    /// - [`GroupError::Full`] if the group's log record would be too large.
+    ///
+    /// An error changes nothing.
     pub(super) fn join(
         &mut self,
         now: Mono,
@@ -377,9 +378,9 @@ impl Membership {
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
         self.spread();
-        // Allow only half of the size limit for the group's log record here. Besides the target
-        // assignment, that record stores the members' current assignments, which can later grow
-        // just as large.
+        // Allow only half of the size limit here. The group's log record stores both the target
+        // assignment and the current assignments. The current assignments can later grow as large
+        // as the target.
         if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
             return Err(GroupError::Full);
@@ -387,8 +388,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns whether the member name `consumer` is in use by a process whose instance id differs
-    /// from `instance`. Returns false if either instance id is unknown.
+    /// Returns whether another process uses the member name `consumer`, that is, a process with an
+    /// instance id other than `instance`. Returns false if either instance id is unknown.
     pub(super) fn is_anothers(
         &self,
         (consumer, instance): (&ConsumerId, Option<&str>),
@@ -437,8 +438,8 @@ impl Sharing {
                 .all(|name| self.members.contains_key(name))
     }
 
-    /// Recomputes the target assignment. Where possible, a partition stays with its current owner,
-    /// or with its previous target owner if it has no owner.
+    /// Recomputes the target assignment. Where possible, a partition stays with its current owner.
+    /// An unowned partition stays with the member that the previous target assignment chose.
     fn aim(&mut self) {
         let mut members: Vec<(&ConsumerId, &Member)> = self.members.iter().collect();
         members.sort_by_key(|(_, member)| member.epoch);
@@ -500,9 +501,9 @@ impl Sharing {
         member.session = Session::new(now, member.timeout_ms());
         let before = member.assigned.len();
         if !heartbeat {
-            // A request without a member epoch does not list the member's partitions. Assume that
-            // such a member holds no partitions between requests, so those that should move to
-            // another member are released immediately.
+            // A member that sends no member epoch does not list its partitions either. Assume that
+            // it is not using any partition between requests. Partitions that are meant for another
+            // member are then released immediately.
             let holds = |no: &u32| {
                 held.and_then(|held| held.owned.as_ref())
                     .is_some_and(|all| all.contains(no))

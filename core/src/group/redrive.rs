@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;
 
-/// Identifies a redrive ledger. A ledger tracks which of one queue's dead letters in one
-/// dead-letter topic have been redriven.
+/// Identifies a redrive ledger. A ledger tracks which dead letters have been redriven, for one work
+/// queue and one dead-letter topic.
 ///
-/// The queue's topic is identified by name, because dead letters refer to it by name and outlive
-/// it. If that topic is deleted and recreated, the same ledger is used.
+/// The queue's topic is identified by name, because dead letters refer to it by name and can
+/// outlive it. If that topic is deleted and recreated, the same ledger is used.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LedgerId {
     /// The group in which the jobs failed.
@@ -127,10 +127,10 @@ pub struct Intent {
 
 /// One batch of dead letters that a redrive step publishes.
 ///
-/// Each batch has its own producer epoch, and starts with sequence number 0. If the batch is sent
-/// twice, the partition recognizes it as a duplicate. If a later batch has been appended in
-/// between, the partition rejects the old epoch instead. This works even if some of the batch's
-/// dead letters were deleted between the two attempts.
+/// Each batch has its own producer epoch, and starts with sequence number 0. This prevents a resent
+/// batch from being stored twice. The partition either recognizes it as a duplicate or, if a later
+/// batch was appended meanwhile, rejects its old epoch. That holds even if some of the batch's dead
+/// letters were deleted between the two attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedBatch {
     /// The partition that receives the batch.
@@ -146,7 +146,7 @@ pub struct PlannedBatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     marks: BTreeMap<u32, Marks>,
-    /// The most recently redriven jobs, oldest first.
+    /// The hashes of the most recently redriven jobs, oldest first.
     recent: VecDeque<u64>,
     /// The producer id under which dead letters are redriven, and the last producer epoch that was
     /// used with that id.
@@ -268,8 +268,8 @@ impl Ledger {
         self.marks.get(&partition).cloned().unwrap_or_default()
     }
 
-    /// Returns whether a partition's redriven offset ranges can change from `before` to `after`
-    /// without exceeding the ledger's limit on the number of ranges.
+    /// Returns whether the ledger stays within its limit on redriven offset ranges if one
+    /// partition's ranges change from `before` to `after`.
     fn has_space(&self, before: &Marks, after: &Marks) -> bool {
         let before = before.spans().len();
         let after = after.spans().len();

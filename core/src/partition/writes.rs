@@ -1,4 +1,5 @@
-//! Collects the changes of a step into one write, and holds the responses that wait for writes.
+//! Collects the changes from one step of the replicas' state machine into one disk write. Also
+//! holds back replication responses until their writes are synced.
 
 use super::log::Log;
 use super::{Action, ReplicaWrite, Replicas, RequestId, WriteId};
@@ -125,9 +126,9 @@ impl Replicas {
             self.moved.remove(partition);
         }
 
-        // This write also deletes some receipts, which are the stored records of idempotency keys.
-        // List them in the entry of the write's last partition. The store applies the entries in
-        // order, so it deletes these receipts only after it has added all new ones.
+        // This write also deletes some receipts (stored entries for idempotency keys). The store
+        // must add all new receipts first, and it applies the partitions' entries in order. So put
+        // the deletions in the last entry.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
@@ -146,8 +147,8 @@ impl Replicas {
     pub(super) fn handle_written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
 
-        // Mark the written partitions as changed. If this broker is the leader, its own sync may
-        // allow the high watermark to advance.
+        // Mark the written partitions as changed. On a leader, the completed sync may allow the
+        // high watermark to advance.
         while let Some(write) = self.writes.outstanding.pop_front_if(|write| write.id <= id) {
             for partition in write.partitions {
                 let Some(replica) = self.replicas.get_mut(&partition) else {

@@ -375,9 +375,9 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
         ..claim()
     };
     let advice = |claim: &Claim| format!("{:?}", planned(&spec(), claim, &owned_by(&older)));
-    // In `ours`, this operator also manages the older `Topic` object that owns the topic. Deleting
-    // the older object then keeps the topic for the younger object, and the conflict message must
-    // state that.
+    // In `ours`, the topic belongs to an older `Topic` object that this operator also manages. If
+    // the older object is deleted, the topic is kept for the newer one. The conflict message must
+    // mention that.
     assert!(
         advice(&ours).contains("the topic stays"),
         "{}",
@@ -392,8 +392,9 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
 
 #[test]
 fn an_object_of_the_same_second_does_not_take_a_topic_from_the_one_that_has_it() {
-    // Both objects were created in the same second. The challenger's UID sorts before the current
-    // owner's UID, so a tie-break by UID alone would take the topic from its owner.
+    // The two `Topic` objects were created in the same second, and the UID of the second object
+    // sorts before the owner's. A tie-break by UID alone would therefore take the topic from its
+    // owner.
     let holder = owner("zz", 10, 1);
     let claim = Claim {
         rival: Some(holder.clone()),

@@ -50,8 +50,8 @@ pub struct Replication {
     pub wishes: u8,
     pub crashes: u8,
     pub losses: u8,
-    /// Whether to start in a state where two replicas committed a record after the third had left
-    /// the ISR.
+    /// Whether the search starts after a fixed opening: one replica has left the ISR, and the other
+    /// two have then committed a record.
     pub after_commit: bool,
 }
 
@@ -180,8 +180,8 @@ impl Replication {
         Some(())
     }
 
-    /// The controller applies an ISR change request, unless any part of it does not match the
-    /// image.
+    /// Lets the controller apply an ISR change request. The request is rejected if its epochs or
+    /// broker registrations differ from those in `entry`.
     fn alter(&self, entry: &mut Entry, message: Message) -> Option<()> {
         let Message::AlterIsr {
             leader_epoch,
@@ -207,8 +207,8 @@ impl Replication {
     }
 
     /// Lets the controller register the new process of a restarted broker. If the broker was the
-    /// leader, it does not resume leading in its old epoch. If its volume was wiped, it is removed
-    /// from the ISR.
+    /// leader, it does not resume leading in its old epoch. A broker whose volume was wiped is
+    /// removed from the ISR.
     fn register(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
         let entry = &mut state.entry;
@@ -389,7 +389,8 @@ impl Replication {
     }
 }
 
-/// Updates the leader with the outcome of an ISR change request, or with changed registrations.
+/// Updates the leader's state from the controller's `entry`. The entry may show the outcome of an
+/// ISR change request, or that a broker has registered a new process.
 fn refresh(leading: &mut Leading, entry: &Entry) {
     for other in 0..REPLICAS {
         if entry.registered[other] != leading.registered[other] {

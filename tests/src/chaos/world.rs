@@ -44,8 +44,8 @@ const WORKERS_COUNT: usize = 2;
 const PUBLISHER_PAUSE: Duration = Duration::from_millis(15);
 /// How long a publisher waits for a response before it tries another broker.
 const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many more records each publisher must have acknowledged before the cluster counts as making
-/// progress.
+/// The cluster counts as making progress once every publisher has received acknowledgements for
+/// this many more records.
 const PROGRESS: usize = 8;
 /// How long the cluster may take to resume serving clients. The value is multiplied by
 /// `PUBSUB_TEST_TIMEOUT_SCALE` before use.
@@ -60,11 +60,11 @@ const GET_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Shape {
     /// The number of brokers. All of them are voters.
     pub brokers: u32,
-    /// Replicas of each partition of [`ORDERS`].
+    /// The replication factor of [`ORDERS`].
     pub replicas: u32,
     /// The minimum number of in-sync replicas for writes.
     pub min_isr: u32,
-    /// Partitions of [`ORDERS`].
+    /// The number of partitions of [`ORDERS`].
     pub partitions: u32,
     /// Whether [`PAIRS`] exists too. This must be false if the schedule deletes volumes, because
     /// that topic may lose records when a single volume is lost.
@@ -74,13 +74,14 @@ pub struct Shape {
     pub churned: bool,
     /// The numbers of publishers, group members and administrators.
     pub workers: (usize, usize, usize),
-    /// Whether brokers know each other by configuration, and not by discovery alone.
+    /// Whether the brokers' configuration lists the other brokers. Otherwise they find each other
+    /// only through discovery.
     pub static_peers: bool,
-    /// The size of each volume, if volumes must be separate file systems.
+    /// If set, each volume is a separate file system of this size, in MiB.
     pub volume_mib: Option<u64>,
     /// Whether the cluster is set up for the fault matrix (`matrix.rs`), which tests partial faults
-    /// on brokers in different roles. If so, disk syncs can be delayed, the Kafka listeners are
-    /// open, and the leader of [`orders`] has no other role.
+    /// on brokers in different roles. If so, disk syncs can be delayed and the Kafka listeners are
+    /// open. The leader of [`orders`] is then neither the controller nor the group coordinator.
     pub partial_faults: bool,
 }
 
@@ -288,9 +289,9 @@ impl World {
         }
     }
 
-    /// Starts `readers` readers on each broker that repeatedly read all records. Also starts to
-    /// measure the size of SQLite's write-ahead logs. Such readers may block SQLite's checkpoints,
-    /// which would make those logs grow.
+    /// Starts `readers` readers on each broker. Each reader repeatedly reads all records. Such
+    /// readers may block SQLite's checkpoints, so this also starts measuring the size of SQLite's
+    /// write-ahead logs.
     pub(super) fn read_at_length(&mut self, readers: usize) {
         for broker in self
             .cluster
@@ -520,10 +521,10 @@ impl World {
         .await
     }
 
-    /// Waits until every publisher has had more records acknowledged.
+    /// Waits until every publisher has received acknowledgements for `PROGRESS` more records.
     ///
     /// # Errors
-    /// Lists the publishers that made no progress in time.
+    /// Fails with a list of the publishers that did not get them in time.
     pub async fn progress(&self) -> anyhow::Result<()> {
         let before = self.stage.acked();
         within(

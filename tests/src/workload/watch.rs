@@ -14,8 +14,9 @@ const BETWEEN: Duration = Duration::from_millis(50);
 /// How long a broker may take to respond.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Polls one broker until `stop` is signaled. Returns a history with the broker's claims to be the
-/// controller, and a violation for each time that its metadata version decreased without a restart.
+/// Polls one broker until `stop` is signaled. The returned history has the epochs in which the
+/// broker reported itself as controller. It also has a violation for each decrease of the broker's
+/// metadata version without a restart.
 pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
     let http = Http::new();
     let mut history = History::default();

@@ -31,9 +31,9 @@ impl Views {
         };
 
         if let Some(known) = self.read().get(&partition) {
-            // Store the new value, but send a notification only if the channel has receivers. Most
-            // replicas have no receivers, and a notification acquires eight locks even in that
-            // case. A reader that subscribes later still sees the new value.
+            // Store the new value, but notify only if the channel has receivers. A notification
+            // acquires eight locks even without receivers, and most replicas have none. A reader
+            // that subscribes later still sees the new value.
             known.send_if_modified(|shown| {
                 *shown = view;
                 known.receiver_count() > 0

@@ -97,8 +97,9 @@ impl Source<'_> {
         partition: u32,
         offsets: &BTreeSet<Offset>,
     ) -> ServiceResult<Vec<Letter>> {
-        // Read as the system principal, which has no quota. The caller's previous read may have
-        // used up the caller's read quota, and this read would then be rejected on every attempt.
+        // Read as the system principal, which has no quota. The redrive's previous read may have
+        // used up the caller's read quota. As the caller, this read would then fail on every retry
+        // of the redrive.
         let system = Source {
             cx: &SYSTEM,
             ..self.clone()
@@ -121,9 +122,8 @@ impl Source<'_> {
 
     /// Appends batches to a partition of the queue's topic. The caller has already been authorized.
     ///
-    /// The append runs as the system principal. Running it as the caller would make the producer id
-    /// depend on the caller's tenant, but the id must be the same for every request that appends
-    /// these batches.
+    /// Every request that appends these batches must use the same producer id. The append therefore
+    /// runs as the system principal, because the id would otherwise depend on the caller's tenant.
     async fn append(&self, partition: u32, batches: Vec<Batch>) -> ServiceResult<()> {
         for batch in batches {
             match self

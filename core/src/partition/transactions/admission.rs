@@ -49,10 +49,10 @@ impl Log {
             return Verdict::Refused(ProducerFenced { epoch });
         }
 
-        // Check that the batch does not belong to a transaction that has already ended. The
-        // producer's last marker identifies the most recently ended transaction: the marker's
-        // sequence field holds that transaction's number. Only the first batch of a transaction has
-        // to carry a transaction number.
+        // The batch must not belong to a transaction that has already ended. The sequence field of
+        // the producer's last marker holds the number of the last transaction that ended. Only a
+        // transaction's first batch must carry a transaction number, so later batches are checked
+        // only if they have one.
         let has_not_ended = |number: TransactionNumber| {
             last_marker
                 .is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))

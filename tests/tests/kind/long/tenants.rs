@@ -128,8 +128,8 @@ impl Team {
             .status)
     }
 
-    /// Waits until a request that reads `topic` with the token of the team's pods gets the HTTP
-    /// status `status`.
+    /// Waits until reading `topic` returns the HTTP status `status`. The request uses the token of
+    /// the team's pods.
     async fn reads(&self, release: &Release, topic: &str, status: u16) {
         eventually(
             &format!("{} gets {status} for {topic}", self.namespace.name),

@@ -117,8 +117,8 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
         .push(("PUBSUB_AUDIENCE".to_owned(), "pubsub.test".to_owned()));
     let cluster = Cluster::ready(settings).await;
     create(&cluster, "started").await;
-    // This token has the algorithm and subject of a service account token. The broker cannot verify
-    // it, because no operator has supplied the signing keys.
+    // This token looks like a service account token, by its algorithm and subject. The broker
+    // cannot verify it, because the Kubernetes operator is not running to supply the signing keys.
     let unverifiable = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJzeXN0ZW06c2VydmljZWFjY291bnQ6YTpiIn0.";
     ask_at(&cluster, 1, Some(unverifiable), "GET /session", None)
         .await
