@@ -23,9 +23,9 @@ pub enum DelayedQuery {
         /// The maximum number of publishes to list.
         limit: usize,
     },
-    /// Reads publishes, each identified by the offset at which it was first stored. Returns a
-    /// [`Found`] for each publish that is still pending. The response body holds their batches in
-    /// the same order.
+    /// Reads the delayed publishes that were accepted at these offsets of the internal topic.
+    /// Returns a [`Found`] for each one that is still pending. The response body holds their
+    /// batches in the same order.
     Read(Vec<Offset>),
     /// Cancels the records with the given id, or all records if it is `None`. Returns
     /// [`super::Cancelled`].

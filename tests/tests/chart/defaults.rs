@@ -11,8 +11,8 @@ fn values() -> String {
     fs::read_to_string(root().join("charts/pubsub/values.yaml")).unwrap()
 }
 
-/// Collects the paths of all maps and lists in the chart's values. Skips the settings for which
-/// null means "none" instead of "use the default".
+/// Collects the paths of all maps and lists in the chart's values, so that a test can set each
+/// to null and expect its default. Skips the settings for which null means "none".
 fn collections(values: &Value, at: &str, into: &mut Vec<String>) {
     for (name, value) in values.as_object().into_iter().flatten() {
         if (value.is_object() || value.is_array())

@@ -202,7 +202,7 @@ pub(super) fn broker_forgotten_too_early(world: &mut World) -> Flow {
 }
 
 /// A follower is removed from a partition's replicas and added again. The follower rejoins the ISR
-/// before it has applied either of these changes.
+/// before it has received the metadata with either change.
 pub(super) fn replica_discards_what_it_proved(world: &mut World) -> Flow {
     let partition = lopsided(world)?;
     start_rebalance(world)?;
