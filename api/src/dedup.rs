@@ -9,7 +9,7 @@ pub mod codec;
 pub mod fingerprint;
 
 use crate::ids::{Offset, TopicId};
-use crate::wire::admin::Partitioner;
+use crate::partitioner::Partitioner;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;

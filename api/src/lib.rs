@@ -14,6 +14,8 @@ pub mod ids;
 pub mod leave;
 pub mod limits;
 pub mod lookup;
+#[warn(missing_docs)]
+mod partitioner;
 pub mod record;
 pub mod topic;
 pub mod trace;

@@ -1,8 +1,8 @@
 //! The configuration of a topic, as brokers store and describe it.
 
 use crate::limits::DEDUP_WINDOW_MS_DEFAULT;
+use crate::partitioner::Partitioner;
 use crate::record::Compression;
-use crate::wire::admin::Partitioner;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

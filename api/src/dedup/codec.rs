@@ -4,7 +4,7 @@
 
 use super::{KeyHash, KeyUse, Layout, Receipt, Receipts};
 use crate::ids::TopicId;
-use crate::wire::admin::Partitioner;
+use crate::partitioner::Partitioner;
 use bytes::{Buf, BufMut};
 use uuid::Uuid;
 

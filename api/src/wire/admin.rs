@@ -8,10 +8,10 @@ mod batch;
 mod brokers;
 mod events;
 mod groups;
-mod partitioner;
 pub(crate) mod present;
 mod settings;
 
+pub use crate::partitioner::Partitioner;
 pub use altered::TopicAltered;
 pub use batch::{TopicCreations, TopicResult, TopicsCreated};
 pub use brokers::{BrokerDescription, BrokerList, BrokerStanding};
@@ -20,7 +20,6 @@ pub use groups::{
     AssignedPartition, GroupAssignment, GroupDeleted, GroupList, GroupPartition, GroupReset,
     GroupStatus, GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition, ResetTo,
 };
-pub use partitioner::Partitioner;
 pub use settings::{TopicCreation, TopicPatch};
 
 #[allow(deprecated)]

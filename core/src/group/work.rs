@@ -152,7 +152,7 @@ pub struct Take {
 pub struct Worked {
     /// The delivered jobs, each with its attempt number.
     pub taken: Vec<(Receipt, u32)>,
-    /// Rejected receipts, whose jobs have since been redelivered or dead-lettered.
+    /// Receipts that are no longer valid, for example because their jobs were redelivered.
     pub refused: Vec<Receipt>,
     /// The reason why no job was delivered, if none was.
     pub waiting_for: Option<WaitingFor>,

@@ -216,10 +216,9 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
         .kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat())
         .await
         .unwrap();
-    // `broker.upgradeWhileMissing` permits one upgrade while a broker is not ready. It must be
-    // `true` for the first time, or equal the upgrade's revision number. Here the installed release
-    // has already used `true`, and the revision is always 1 under `helm template`. So all three
-    // values are rejected.
+    // `broker.upgradeWhileMissing` permits one upgrade while a broker is not ready. The value
+    // `true` works only once, and the installed release has already used it. A number works if it
+    // is the upgrade's revision, which is always 1 under `helm template`.
     for expired in ["true", "false", "2"] {
         let said = upgrade(expired).err().unwrap_or_default();
         assert!(

@@ -64,7 +64,8 @@ impl Standing {
 }
 
 impl GroupDescription {
-    /// Returns the group's progress in every partition in which it can have lag.
+    /// Returns the group's progress in its assigned partitions, and in all partitions of the topics
+    /// in which it has a committed offset or a work queue.
     pub fn places(&self, image: &Image) -> BTreeMap<TopicPartition, Standing> {
         let assigned = self
             .members
