@@ -333,8 +333,8 @@ impl Batch {
         self.form() == FLAGS
     }
 
-    /// Returns the latest timestamp that a Kafka producer set on the records. For other batches,
-    /// returns the broker's timestamp.
+    /// Returns the latest timestamp that a Kafka producer set on the records. Returns the broker's
+    /// timestamp if the batch is not in Kafka's format, or if its topic uses log append time.
     pub fn max_producer_timestamp_ms(&self) -> i64 {
         let sent = self
             .bytes()

@@ -46,6 +46,16 @@ const SHOWN_ELSEWHERE: &[(ProblemCode, &str, &str)] = &[
         "every_operation_is_done_for_those_who_may_and_for_nobody_else",
     ),
     (
+        ProblemCode::RateLimited,
+        "tests/tests/process/quotas.rs",
+        "connections_of_both_protocols_count_in_the_whole_cluster_until_they_close",
+    ),
+    (
+        ProblemCode::QuotaExceeded,
+        "tests/tests/combined/tenants/partitions.rs",
+        "no_request_at_any_broker_adds_partitions_beyond_the_quota",
+    ),
+    (
         ProblemCode::CorruptRecord,
         "broker/src/http/serve/error.rs",
         "a_damaged_batch_is_named",
@@ -1639,20 +1649,7 @@ fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, Str
     assert!(answer.status >= 400, "{answer}");
     let problem = answer.problem();
     assert_eq!(problem["code"], case.expected, "{answer}");
-    let Some(code) = ProblemCode::ALL
-        .iter()
-        .copied()
-        .find(|code| code.as_str() == case.expected)
-    else {
-        let described =
-            operation.described["responses"][answer.status.to_string()]["description"].to_string();
-        assert!(
-            described.contains(case.expected),
-            "{} does not describe {answer}",
-            operation.name
-        );
-        return (operation.name.clone(), case.expected.to_owned());
-    };
+    let code: ProblemCode = serde_json::from_value(problem["code"].clone()).unwrap();
     assert_eq!(answer.status, code.status(), "{answer}");
     assert!(
         operation.errors().contains(&(answer.status, code)),
