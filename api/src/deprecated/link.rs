@@ -156,7 +156,7 @@ pub struct AnswerHead {
 /// A Kafka client's request about partitions that another broker leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KafkaRequest {
-    /// Fetches records. The response head lists each [`Fetched`] with the length of its batches,
+    /// Fetches records. The response head lists each `Fetched` with the length of its batches,
     /// and the body holds the batches.
     Fetch {
         /// The partitions to read, and where to start in each.
