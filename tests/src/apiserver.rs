@@ -26,6 +26,14 @@ use tokio::sync::OnceCell;
 pub const TOPIC_DEADLINE: Duration = Duration::from_secs(45);
 /// The environment variable that overrides the script for starting the API server.
 const SCRIPT: &str = "PUBSUB_TEST_CONTROL_PLANE";
+/// The plural names of the operator's custom resources.
+const KINDS: [&str; 5] = [
+    "topics",
+    "grants",
+    "subscriptions",
+    "tenants",
+    "tenantusages",
+];
 
 /// The API server that all tests of a process share.
 #[derive(Debug)]
@@ -121,15 +129,18 @@ impl ApiServer {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/crd.yaml");
         self.kubectl(&["apply", "--server-side", "-f", &file.display().to_string()])
             .await?;
-        let topics: Api<Topic> = Api::all(self.client().await);
-        eventually("topics are served", TOPIC_DEADLINE, async || {
-            topics
-                .list(&ListParams::default())
-                .await
-                .map(drop)
-                .context("list")
-        })
-        .await;
+
+        // The API server initializes the storage of a kind at the first request for it. If that
+        // request is the cleanup for a deleted CRD, it fails, and Kubernetes may not repeat it for
+        // five minutes. So list every kind now.
+        for kind in KINDS {
+            let path = format!("/apis/{}/{}/{kind}", crd::GROUP, crd::VERSION);
+            eventually(&format!("{kind} are served"), TOPIC_DEADLINE, async || {
+                self.kubectl(&["get", "--raw", &path]).await
+            })
+            .await;
+        }
+
         // Also wait until API discovery lists all the new resource types, which happens some time
         // after they are served. If kubectl queried discovery too early, it would cache the
         // incomplete list for hours.
@@ -137,14 +148,7 @@ impl ApiServer {
             let listed = self
                 .kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"])
                 .await?;
-            let kinds = [
-                "topics",
-                "grants",
-                "subscriptions",
-                "tenants",
-                "tenantusages",
-            ];
-            let all = kinds
+            let all = KINDS
                 .iter()
                 .all(|kind| listed.contains(&format!("{kind}.pubsub.dev")));
             if all { Ok(()) } else { bail!("{listed:?}") }
