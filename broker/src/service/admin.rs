@@ -234,7 +234,7 @@ impl Service {
                         if let Some(newest) = positions.max() {
                             self.known_here(newest).await?;
                         }
-                        return Ok(results);
+                        return Ok(final_results(results, may_be_applied));
                     }
                 },
                 Err(error) => error,
@@ -552,6 +552,14 @@ fn final_error(error: ServiceError, may_be_applied: bool) -> ServiceError {
     }
 }
 
+/// Applies [`final_error`] to each change that the last attempt refused.
+fn final_results(results: Results, may_be_applied: bool) -> Results {
+    results
+        .into_iter()
+        .map(|result| result.map_err(|error| final_error(error, may_be_applied)))
+        .collect()
+}
+
 /// Converts an error to `OUTCOME_UNKNOWN`. Use this once any attempt may have applied the change,
 /// because the failure of a later attempt does not undo that change.
 fn unknown(failed: ServiceError) -> ServiceError {
@@ -634,5 +642,16 @@ mod tests {
             );
             assert_eq!(told.0.ambiguous, Some(true), "{told}");
         }
+    }
+
+    #[test]
+    fn a_refusal_in_a_batch_is_definite_only_if_no_earlier_attempt_may_have_been_applied() {
+        let code = |may_be_applied| {
+            let refused = vec![Err(ServiceError::new(ProblemCode::TopicExists, "exists"))];
+            let result = final_results(refused, may_be_applied).remove(0);
+            result.err().map(|error| error.code())
+        };
+        assert_eq!(code(false), Some(ProblemCode::TopicExists));
+        assert_eq!(code(true), Some(ProblemCode::OutcomeUnknown));
     }
 }
