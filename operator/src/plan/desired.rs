@@ -72,25 +72,6 @@ pub fn listed(differences: &[Difference]) -> String {
         .join(", ")
 }
 
-/// Returns the partitioner and deduplication window to send to the brokers, either when creating a
-/// topic or when changing it to correct `differences`.
-pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicPatch {
-    let partitioner = spec.partitioner.map(|partitioner| match partitioner {
-        crd::Partitioner::Crc32c => Partitioner::Crc32c,
-        crd::Partitioner::Murmur2 => Partitioner::Murmur2,
-    });
-    let window = spec.dedup_window.as_deref().and_then(amount::milliseconds);
-    // Brokers of version 0.2.0 reject the deduplication window setting. Send it only if the spec
-    // sets a window, or if the topic's window must be reset to the default.
-    let is_named = window.is_some()
-        || differences
-            .iter()
-            .any(|difference| difference.field == "dedupWindow");
-    TopicPatch::default()
-        .with_partitioner(partitioner)
-        .with_dedup_window_ms(is_named.then_some(window))
-}
-
 fn dedup_window(text: &str) -> Result<u64, String> {
     let window = amount::milliseconds(text).filter(|ms| *ms <= DEDUP_WINDOW_MS_MAX);
     window.ok_or_else(|| {
@@ -159,7 +140,10 @@ impl Desired {
             },
             compact: spec.cleanup_policy == CleanupPolicy::Compact,
             unclean_election: spec.unclean_election,
-            partitioner: options(spec, &[]).partitioner,
+            partitioner: spec.partitioner.map(|partitioner| match partitioner {
+                crd::Partitioner::Crc32c => Partitioner::Crc32c,
+                crd::Partitioner::Murmur2 => Partitioner::Murmur2,
+            }),
             dedup_window_ms: spec.dedup_window.as_deref().map(dedup_window).transpose()?,
         })
     }
@@ -181,6 +165,8 @@ impl Desired {
             .with_compression(Some(self.compression))
             .with_compact(self.compact.then_some(true))
             .with_unclean_election(self.unclean_election.then_some(true))
+            .with_partitioner(self.partitioner)
+            .with_dedup_window_ms(self.dedup_window_ms.map(Some))
             .with_owner(Some(Some(owner)));
         TopicCreation::new(name, settings)
     }
@@ -297,6 +283,10 @@ impl Desired {
             found.and_then(|difference| difference.declared.parse().ok())
         });
 
+        // Brokers of version 0.2.0 reject this setting. Send it only if the spec sets a window, or
+        // if the topic's window must be reset to the default.
+        let sends_window = self.dedup_window_ms.is_some() || differs("dedupWindow");
+
         TopicPatch::default()
             .with_partitions(differs("partitions").then_some(self.partitions))
             .with_replication_factor(factor)
@@ -309,6 +299,8 @@ impl Desired {
             .with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes))
             .with_compression(differs("compression").then_some(self.compression))
             .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
+            .with_partitioner(self.partitioner)
+            .with_dedup_window_ms(sends_window.then_some(self.dedup_window_ms))
             .with_owner(Some(Some(owner)))
     }
 }

@@ -638,8 +638,9 @@ fn a_dedup_window_is_sent_only_if_it_is_declared_or_must_be_restored() {
         let topic = with_config(|config| config.dedup_window_ms = found)
             .topic
             .unwrap();
-        let differences = desired::Desired::of(&spec)?.differences(&topic);
-        Ok::<_, String>(desired::options(&spec, &differences).dedup_window_ms)
+        let desired = desired::Desired::of(&spec)?;
+        let patch = desired.alteration(&desired.differences(&topic), serde_json::Value::Null);
+        Ok::<_, String>(patch.dedup_window_ms)
     };
     assert_eq!(sent(None, None), Ok(None));
     assert_eq!(sent(None, Some(5)), Ok(Some(None)));

@@ -1,7 +1,7 @@
 //! Sends topic changes to the brokers and interprets the responses.
 
 use super::{Again, Found, Pass};
-use crate::plan::desired::{listed, options};
+use crate::plan::desired::listed;
 use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
@@ -13,12 +13,7 @@ impl Pass<'_> {
     /// Creates the topic on the brokers. Returns `None` on success. If the request fails, returns
     /// the outcome of this reconciliation.
     pub(super) async fn create(&mut self, request: &TopicCreation) -> Option<Found> {
-        let options = options(&self.topic.spec, &[]);
-        let request = request
-            .clone()
-            .with_partitioner(options.partitioner)
-            .with_dedup_window_ms(options.dedup_window_ms);
-        let created = match self.context.brokers.create(&request).await {
+        let created = match self.context.brokers.create(request).await {
             Ok(created) => created,
             Err(error) => return Some(self.refused(&error)),
         };
@@ -74,16 +69,12 @@ impl Pass<'_> {
     /// Changes the topic on the brokers. Returns `None` on success. If the request fails, returns
     /// the outcome of this reconciliation.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
-        let options = options(&self.topic.spec, &change.differences);
-        let patch = change
-            .request
-            .clone()
-            .with_partitioner(options.partitioner)
-            .with_dedup_window_ms(options.dedup_window_ms);
-        let sent =
-            self.context
-                .brokers
-                .alter(&self.name, &patch, &self.me.uid, change.take_ownership);
+        let sent = self.context.brokers.alter(
+            &self.name,
+            &change.request,
+            &self.me.uid,
+            change.take_ownership,
+        );
         let altered = match sent.await {
             Ok(altered) => altered,
             Err(error) => return Some(self.refused(&error)),
