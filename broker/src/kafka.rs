@@ -412,7 +412,7 @@ fn topic_code(error: &ServiceError) -> Code {
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
         // Clients do not retry after `PolicyViolation`, and they display the error message.
-        _ if error.is(ProblemCode::QuotaExceeded) => Code::PolicyViolation,
+        _ if error.code() == ProblemCode::QuotaExceeded => Code::PolicyViolation,
         _ => Code::NotLeaderOrFollower,
     }
 }

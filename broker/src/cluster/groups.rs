@@ -221,17 +221,17 @@ async fn listed(
     request: &GroupRequest,
     lists: impl Iterator<Item = impl Future<Output = Answer>>,
 ) -> Answer {
-    let lists = match request {
+    if let GroupRequest::Purged { .. } = request {
         // Wait for every coordinator instead of stopping at the first error. Stopping early would
         // cancel the purge notifications that are still being sent to the remaining coordinators.
-        GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
-        _ => try_join_all(lists).await,
-    };
+        let failed = join_all(lists).await.into_iter().find(Result::is_err);
+        return failed.unwrap_or(Ok(GroupReply::Done));
+    }
 
     let mut names = BTreeSet::new();
     let mut all_active = Vec::new();
     let mut transactions = BTreeMap::new();
-    for list in lists? {
+    for list in try_join_all(lists).await? {
         match list {
             GroupReply::Listed(Listed { groups, active }) => {
                 names.extend(groups);
@@ -314,5 +314,8 @@ mod tests {
         };
         let result = listed(&request, [false, true, true].into_iter().map(ask)).await;
         assert_eq!((result, reached.get()), (Err(GroupError::Unavailable), 2));
+
+        let result = listed(&request, [true, true].into_iter().map(ask)).await;
+        assert_eq!(result, Ok(GroupReply::Done));
     }
 }

@@ -185,7 +185,7 @@ fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
 fn refused(error: &ServiceError, invalid: Code) -> Refused {
     let code = match (error.code(), error.0.status) {
         (ProblemCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
-        _ if error.is(ProblemCode::QuotaExceeded) => Code::PolicyViolation,
+        _ if error.code() == ProblemCode::QuotaExceeded => Code::PolicyViolation,
         (_, 401 | 403) => Code::TopicAuthorizationFailed,
         (_, 404) => Code::UnknownTopicOrPartition,
         (_, 503 | 504) => Code::RequestTimedOut,

@@ -285,7 +285,7 @@ fn changeable(name: &str) -> Result<TopicName, Refused> {
 
 fn refused(error: &ServiceError) -> Refused {
     let code = match (error.code(), error.0.status) {
-        _ if error.is(pubsub_core::wire::error::ProblemCode::QuotaExceeded) => {
+        _ if error.code() == pubsub_core::wire::error::ProblemCode::QuotaExceeded => {
             Code::PolicyViolation
         }
         // The usual message suggests an HTTP request, which does not help a Kafka client.

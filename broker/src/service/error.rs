@@ -34,11 +34,6 @@ impl ServiceError {
         Self(Box::new(Problem::of(code, detail)))
     }
 
-    /// Returns whether the error has this code.
-    pub(crate) fn is(&self, code: ProblemCode) -> bool {
-        self.code() == code
-    }
-
     /// Creates a validation error for one field.
     pub(crate) fn field(kind: &str, loc: &[&str], msg: impl Into<String>) -> Self {
         let loc = loc.iter().map(|part| (*part).to_owned()).collect();

@@ -361,7 +361,7 @@ impl Follower {
             ..Reading::of(&self.service, &self.topic, &self.cx)
         };
         match reading.pages(cursors, until).await {
-            Err(error) if error.is(ProblemCode::RateLimited) => {
+            Err(error) if error.code() == ProblemCode::RateLimited => {
                 self.pause(until).await;
                 Ok(Filled::default())
             }

@@ -154,11 +154,7 @@ pub fn delete(group: GroupId) -> Request<()> {
 /// Notifies a topic's work queues that records were purged. `log_starts` has the new first offset
 /// of each partition.
 pub fn purged(topic: TopicId, log_starts: Vec<(u32, Offset)>) -> Request<()> {
-    // The request goes to every coordinator, and each replies with `Done`. The broker merges these
-    // replies as if they were lists of groups, so the merged reply is an empty `Listed`.
-    Request::new(GroupRequest::Purged { topic, log_starts }, |reply| {
-        matches!(reply, GroupReply::Listed(_) | GroupReply::Done).then_some(())
-    })
+    Request::new(GroupRequest::Purged { topic, log_starts }, done)
 }
 
 /// Sets a group's committed offsets.

@@ -209,8 +209,7 @@ pub struct OpenRecords {
     /// Records that were skipped because they are dead letters of other groups.
     #[serde(default)]
     pub skipped_dead_letters: u64,
-    /// The number of finished offsets, including those finished out of order. A coordinator that
-    /// runs release 0.2.0 reports 0.
+    /// The number of finished offsets, including those finished out of order.
     #[serde(default)]
     pub finished: u64,
     /// If jobs were finished out of order, the offset after the highest finished job. Otherwise 0.

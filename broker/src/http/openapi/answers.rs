@@ -236,12 +236,10 @@ fn all(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
     .flatten()
 }
 
+/// Adds an error code to the description of the response that has the code's status.
 fn also(operation: &mut Operation, code: ProblemCode) {
-    add_code(operation, code.status(), code.as_str());
-}
-
-/// Adds an error code to the description of the response with this status.
-fn add_code(operation: &mut Operation, status: u16, code: &str) {
+    let status = code.status();
+    let code = code.as_str();
     let answers = &mut operation.responses.responses;
     match answers.get_mut(&status.to_string()) {
         Some(RefOr::T(answer)) => {
