@@ -12,14 +12,14 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 work=$(mktemp -d)
 mode=${1:-rust}
-lints=
+background=
 # Other packages, or other features, would compile most crates once more.
 everything=(--workspace --features pubsub-tests/kubernetes)
 # The process tests that need an S3 server.
 s3_tests=(backup::bucket:: restored_from_a_bucket)
 
 clean_up() {
-    [ -z "$lints" ] || kill -- "-$lints" 2>/dev/null
+    [ -z "$background" ] || kill -- "-$background" 2>/dev/null
     rm -rf "$work"
 }
 trap clean_up EXIT
@@ -36,6 +36,21 @@ stage() {
     esac
     printf '%s\n' "$name" >>"$work/$outcome"
     printf '== %s: %s in %s s\n' "$name" "$outcome" "$((SECONDS - start))"
+}
+
+# Starts stages that use the processor time which the other stages leave. Their output is held until join_background.
+in_background() {
+    # With job control, the stages get a process group that clean_up can stop.
+    set -m
+    "$@" </dev/null >"$work/background.out" 2>&1 &
+    background=$!
+    set +m
+}
+
+join_background() {
+    wait "$background" || printf 'background\n' >>"$work/failed"
+    background=
+    cat "$work/background.out"
 }
 
 # Fails before anything is built if the extra stages lack a program.
@@ -73,19 +88,25 @@ lint_stages() {
     stage linters nice -n "$1" scripts/lint.sh
 }
 
-# All Rust tests but `process`, `docs` and those for Kubernetes.
+# These have no deadlines, so they can run with the lowest priority.
+computing_stages() {
+    stage test-programs nice -n 19 cargo build --workspace --bins --tests --quiet
+    stage simulator nice -n 19 cargo test --workspace --test sim
+    stage tidy nice -n 19 cargo test --workspace --test tidy
+    stage doc-tests nice -n 19 cargo test --workspace --no-fail-fast --doc
+}
+
+# The Rust tests that have no stage of their own, and need no Kubernetes.
 rust_tests() {
-    local file name programs=() outcome=0
+    local file name programs=()
     for file in */tests/*.rs */tests/*/main.rs tests/*/tests/*.rs; do
         name=$(basename "${file%/main.rs}" .rs)
         case $name in
-        process | docs | chart | operator | kind) ;;
+        process | sim | tidy | docs | chart | operator | kind) ;;
         *) [ ! -f "$file" ] || programs+=(--test "$name") ;;
         esac
     done
-    cargo test --workspace --no-fail-fast --lib --bins "${programs[@]}" || outcome=1
-    cargo test --workspace --no-fail-fast --doc || outcome=1
-    return "$outcome"
+    cargo test --workspace --no-fail-fast --lib --bins "${programs[@]}"
 }
 
 manual_examples() {
@@ -96,14 +117,14 @@ manual_examples() {
     cargo test --workspace --test docs
 }
 
-# Without Cargo, which would wait for the lints to release the build directory.
+# Without Cargo, which would wait for the background stages to release the build directory.
 process_tests() {
     (cd tests && "$process_program" "$@")
 }
 
 build() {
     # Tests start the real programs, and must not find those of an older build.
-    stage programs cargo build --workspace --bins --tests --quiet
+    stage programs cargo build --workspace --bins --test process --quiet
     if grep -qsx programs "$work/failed"; then
         exit 1
     fi
@@ -113,29 +134,25 @@ build() {
     export PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$PWD/target}/debug/pubsub
 }
 
+# The process tests wait for brokers about half of the time, so the other tests are compiled beside them.
 rust_stages() {
+    in_background computing_stages
+    stage process process_tests "${s3_tests[@]/#/--skip=}"
+    join_background
+
     stage tests rust_tests
     stage manual-examples manual_examples
-    stage process process_tests "${s3_tests[@]/#/--skip=}"
 }
 
-# These tests mostly wait for brokers, so the lints run beside them, with the processor time that they leave.
+# These tests mostly wait for brokers, so the lints run beside them.
 extra_stages() {
-    # With job control, the lints get a process group that clean_up can stop.
-    set -m
-    lint_stages 19 </dev/null >"$work/lints.out" 2>&1 &
-    lints=$!
-    set +m
-
+    in_background lint_stages 19
     stage object-storage process_tests "${s3_tests[@]}"
     stage clients scripts/clients.sh
     stage kafka scripts/kafka-compatibility.sh differential
     stage console scripts/console.sh
     stage examples scripts/examples.sh
-
-    wait "$lints" || printf 'lints\n' >>"$work/failed"
-    lints=
-    cat "$work/lints.out"
+    join_background
 }
 
 case $mode in
