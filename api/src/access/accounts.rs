@@ -78,9 +78,9 @@ impl AccountToken {
 }
 
 impl AccountKeys {
-    /// Returns whether a token is revoked because its service account has been deleted. `account`
-    /// is `namespace/name`. A token that is newer than the list of accounts is never revoked,
-    /// because its account may not be listed yet.
+    /// Returns whether a token is revoked because its service account has been deleted. That is the
+    /// case if the list for the namespace of `account` (`namespace/name`) lacks the token's UID. A
+    /// token that is newer than the list is never revoked, because its account may not be listed yet.
     pub fn revokes(&self, account: &str, token: &AccountToken) -> bool {
         let listed = account
             .split_once('/')

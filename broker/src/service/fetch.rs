@@ -82,7 +82,7 @@ impl Cursor {
 #[derive(Clone, Copy)]
 pub(crate) struct Reading<'a> {
     pub(crate) service: &'a Service,
-    /// The topics of the cursors.
+    /// The topics of the partitions that this request reads.
     pub(crate) topics: &'a [Topic],
     /// The broker to read from by preference. It is ignored unless it is alive and has a replica of
     /// the partition.

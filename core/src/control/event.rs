@@ -73,7 +73,7 @@ pub enum Event {
     TopicAltered {
         topic: TopicName,
         topic_id: TopicId,
-        /// The names of the settings that changed.
+        /// The names of the settings that changed, and `partitions` if partitions were added.
         changed: Vec<String>,
     },
     /// A topic was deleted.

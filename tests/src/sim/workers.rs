@@ -114,8 +114,8 @@ impl World {
             .collect();
     }
 
-    /// Performs one random action of a worker. The worker either requests new records, or reports
-    /// the result of a record that it holds.
+    /// Performs one random action of a worker. The worker requests new records, reports the result
+    /// of a record that it holds, or abandons that record.
     pub(crate) fn random_worker(&mut self) {
         let ticket = self.clients.ticket();
         let count = u64::try_from(self.workers.held.len()).unwrap_or_default();

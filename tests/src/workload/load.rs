@@ -98,7 +98,7 @@ impl Loaded {
         self.history.adopt(&self.place, values);
     }
 
-    /// Returns the longest time between two acknowledgements.
+    /// Returns the longest time in which no publisher got an acknowledgement.
     pub fn longest_pause(&self) -> Duration {
         Duration::from_millis(pauses::longest_of_all(&self.history))
     }
