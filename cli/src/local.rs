@@ -136,7 +136,10 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     drop(supervision);
     let outcome = tokio::select! {
         outcome = cluster.serve(&args) => outcome,
-        () = stdin_closed(), if args.stop_on_stdin_eof => Ok(()),
+        () = stdin_closed(), if args.stop_on_stdin_eof => {
+            say("standard input closed: stopping the cluster");
+            Ok(())
+        }
         signal = stop_signal() => {
             say(&format!("\n{signal}: stopping the cluster"));
             Ok(())

@@ -388,8 +388,13 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         } else {
             "found existing topic"
         };
+        let led = if created.partitions == 1 {
+            "led"
+        } else {
+            "partition 0 led"
+        };
         format!(
-            "{outcome} {}: {} partition(s), {} replica(s), led by broker {}",
+            "{outcome} {}: {} partition(s), {} replica(s), {led} by broker {}",
             created.topic,
             created.partitions,
             created.replication_factor,

@@ -231,7 +231,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         String::new()
     } else {
         format!(
-            ", {} record(s) removed by retention or compaction before they were acknowledged",
+            ", {} record(s) removed by retention, compaction or a purge before they were acknowledged",
             work.expired
         )
     };
