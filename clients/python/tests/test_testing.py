@@ -8,6 +8,7 @@ import sys
 
 import pytest
 from cluster import ROOT, eventually, program
+from pubsub_client import Client
 from pubsub_client.testing import local_cluster
 
 
@@ -34,6 +35,14 @@ def test_leaving_the_block_stops_the_brokers_and_deletes_their_data():
 
     assert not any(map(is_listening, addresses))
     assert not cluster.data.exists()
+
+
+def test_a_cluster_with_authentication_accepts_the_token_of_its_data_directory():
+    with local_cluster(program=program(), env={"PUBSUB_AUTH": "on", "PUBSUB_TIMEOUT_SCALE": 2}) as cluster:
+        token = subprocess.check_output([program(), "token", "--data", cluster.data], text=True).strip()
+        with Client(cluster.urls, token=token) as client:
+            client.admin.create_topic("orders")
+            assert client.producer("orders").publish("tea").offset == 0
 
 
 def test_the_cluster_stops_when_the_test_process_is_killed(tmp_path):

@@ -28,7 +28,7 @@ class LocalCluster:
 
 @contextmanager
 def local_cluster(
-    brokers: int = 1, *, program: str | None = None, env: Mapping[str, str] | None = None
+    brokers: int = 1, *, program: str | None = None, env: Mapping[str, str | int] | None = None
 ) -> Iterator[LocalCluster]:
     """Run `pubsub local` on free ports, without topics. Leaving the block stops it and deletes its data.
 
@@ -36,6 +36,7 @@ def local_cluster(
     environment of the brokers. Raises `RuntimeError` if the cluster does not start.
     """
     program = program or os.environ.get("PUBSUB_PROGRAM") or "pubsub"
+    settings = {name: str(value) for name, value in (env or {}).items()}
 
     with tempfile.TemporaryDirectory(prefix="pubsub-") as directory:
         data = Path(directory, "data")
@@ -50,7 +51,7 @@ def local_cluster(
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     stderr=errors,
-                    env={**os.environ, **(env or {})},
+                    env={**os.environ, **settings},
                 )
         except OSError as error:
             raise RuntimeError(f"cannot run {program}: install it, or set PUBSUB_PROGRAM") from error
