@@ -88,13 +88,15 @@ async fn assert_filled(cluster: &Cluster, prefix: &str) {
 /// Deletes all of the operator's CRDs. The Topic CRD is deleted first, while a tenant's Topic
 /// objects still have their finalizers.
 async fn delete_definitions(server: &ApiServer) {
+    // If the API server's cleanup of a CRD fails once, it may be repeated only after five minutes.
+    let timeout = "--timeout=6m";
     server
-        .kubectl(&["delete", DEFINITION, "--timeout=2m"])
+        .kubectl(&["delete", DEFINITION, timeout])
         .await
         .unwrap();
     let file = checkout("manifests/crd.yaml");
     server
-        .kubectl(&["delete", "-f", &file, "--ignore-not-found", "--timeout=2m"])
+        .kubectl(&["delete", "-f", &file, "--ignore-not-found", timeout])
         .await
         .unwrap();
 }
