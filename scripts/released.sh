@@ -31,7 +31,7 @@ if [ ! -x "$program" ]; then
     trap 'rm -rf "$work"' EXIT
     # With the time of the commit, Cargo could take the files for unchanged since the build of another release.
     git -C "$root" archive "$commit" | tar -x -m -C "$work"
-    # Intermediate files go to the usual directory, where the dependencies are already compiled; the program goes elsewhere.
+    # Intermediate files go to the usual directory, so that releases share compiled dependencies; the program goes elsewhere.
     # Cargo keeps the crates of a workspace apart by their wrapper, so one that does nothing protects those of every checkout.
     shared=${CARGO_BUILD_BUILD_DIR:-${CARGO_TARGET_DIR:-$root/target}}
     CARGO_BUILD_BUILD_DIR=$shared CARGO_TARGET_DIR=$work/target RUSTC_WORKSPACE_WRAPPER=$(command -v env) \

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Upgrades a cluster from the last release to this checkout under load (tests/upgrade).
 # --quick skips the ten minutes after which the feature level could rise.
-# PUBSUB_RELEASED_PROGRAM and PUBSUB_PROGRAM name existing programs; otherwise they are built.
+# PUBSUB_PROGRAM, PUBSUB_RELEASED_PROGRAM and PUBSUB_OUTDATED_PROGRAM (0.2.0) name existing programs; otherwise they are built.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 venv=${PUBSUB_CLIENTS_CACHE:-$HOME/.cache/pubsub/clients}/upgrade
+release_0_2_0=6317a832c142a4fe01164a17f04260dce7ad13ff
 selection=()
 case ${1:-} in
 '') ;;
@@ -21,7 +22,10 @@ if [ -z "${PUBSUB_PROGRAM:-}" ]; then
     PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$root/target}/debug/pubsub
 fi
 PUBSUB_RELEASED_PROGRAM=$("$root/scripts/released.sh")
-export PUBSUB_PROGRAM PUBSUB_RELEASED_PROGRAM
+if [ -z "${PUBSUB_OUTDATED_PROGRAM:-}" ]; then
+    PUBSUB_OUTDATED_PROGRAM=$(PUBSUB_RELEASED_PROGRAM='' "$root/scripts/released.sh" "$release_0_2_0")
+fi
+export PUBSUB_PROGRAM PUBSUB_RELEASED_PROGRAM PUBSUB_OUTDATED_PROGRAM
 
 # An environment whose creation was interrupted has no pip.
 "$venv/bin/python" -m pip --version >/dev/null 2>&1 || "${PYTHON:-python3}" -m venv --clear "$venv"

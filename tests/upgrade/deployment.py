@@ -47,11 +47,11 @@ class Deployment:
         self._turns = itertools.count()
         self._http = httpx.Client(trust_env=False, timeout=30 * SCALE)
 
-    def found(self) -> None:
-        """Start a new cluster of the released version."""
-        self._start_discovery(RELEASED)
+    def found(self, path: str = RELEASED) -> None:
+        """Start a new cluster, by default of the last release."""
+        self._start_discovery(path)
         for broker in BROKERS:
-            self.start(broker, RELEASED)
+            self.start(broker, path)
         self.wait_healthy()
 
     def close(self) -> None:
