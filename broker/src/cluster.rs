@@ -17,3 +17,9 @@ pub(crate) mod replicas;
 pub(crate) mod time_search;
 mod watchdog;
 pub(crate) mod watermarks;
+
+/// The error of a task that cannot continue because another task has exited. It is only a
+/// consequence: the other task reports the cause.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} ended")]
+pub(crate) struct DependencyEnded(pub(crate) &'static str);

@@ -1,5 +1,6 @@
 //! Spawning critical tasks, detecting when one exits, and shutting all of them down in order.
 
+use crate::cluster::DependencyEnded;
 use crate::cluster::broker::Broker;
 use crate::cluster::control::{ControlTask, ToControl};
 use crate::cluster::handover;
@@ -25,6 +26,8 @@ const PUBLISHES: Duration = Duration::from_secs(2);
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Longest wait for appends that other brokers forwarded over links.
 const APPENDS: Duration = Duration::from_secs(2);
+/// Longest wait for the cause of a failure, after a task has failed because of another.
+const CAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for blocking work after all tasks have stopped.
 pub(crate) const BLOCKING_THREADS: Duration = Duration::from_secs(2);
 /// The maximum time from the shutdown signal until the process exits. It is several times the sum
@@ -40,8 +43,9 @@ const END_MAX: Duration = Duration::from_secs(50);
 /// 5. The remaining tasks stop.
 pub(crate) struct Tasks {
     tracker: TaskTracker,
-    failures: mpsc::Sender<anyhow::Error>,
-    failed: tokio::sync::Mutex<mpsc::Receiver<anyhow::Error>>,
+    /// Each task reports at most one failure, which bounds this channel.
+    failures: mpsc::UnboundedSender<anyhow::Error>,
+    failed: tokio::sync::Mutex<mpsc::UnboundedReceiver<anyhow::Error>>,
     /// Cancelling this token stops all tasks except the listeners.
     fatal: CancellationToken,
     /// Cancelled when shutdown begins. From then on, the readiness probe fails.
@@ -57,7 +61,7 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     pub(crate) fn new(fatal: CancellationToken, stopping: CancellationToken, store: Store) -> Self {
-        let (failures, failed) = mpsc::channel(8);
+        let (failures, failed) = mpsc::unbounded_channel();
         let tracker = TaskTracker::new();
         let report = failures.clone();
         let writer = store.clone();
@@ -67,8 +71,8 @@ impl Tasks {
                 let error = anyhow::anyhow!(
                     "records could not be synced, so the process must exit: {error}"
                 );
-                // If the channel is full, another failure has already been reported.
-                let _ = report.try_send(error);
+                // Sending fails only if shutdown has finished.
+                let _ = report.send(error);
             }
         });
         Self {
@@ -108,10 +112,12 @@ impl Tasks {
             let error = match ended {
                 Err(error) => error.context(format!("the {name} task failed")),
                 Ok(()) if cancel.is_cancelled() => return,
-                Ok(()) => anyhow::anyhow!("the {name} task exited unexpectedly"),
+                // Several tasks return as soon as the control task's channels close.
+                Ok(()) => anyhow::Error::new(DependencyEnded("its work"))
+                    .context(format!("the {name} task exited unexpectedly")),
             };
-            // If the channel is full, another failure has already been reported.
-            let _ = report.try_send(error);
+            // Sending fails only if shutdown has finished.
+            let _ = report.send(error);
         });
     }
 
@@ -125,8 +131,8 @@ impl Tasks {
         let report = self.failures.clone();
         self.server = Some(tokio::spawn(async move {
             if let Err(error) = caught(serve(listener, Port::Http, api, encryption, cancel)).await {
-                // If the channel is full, another failure has already been reported.
-                let _ = report.try_send(error.context("the client listener failed"));
+                // Sending fails only if shutdown has finished.
+                let _ = report.send(error.context("the client listener failed"));
             }
         }));
     }
@@ -159,10 +165,10 @@ impl Tasks {
                 served.await.context("the peer listener panicked")?
             }));
             if let Err(error) = ended {
-                // If the channel is full, another failure has already been reported.
-                let _ = report.try_send(error);
+                // Sending fails only if shutdown has finished.
+                let _ = report.send(error);
             } else if !cancel.is_cancelled() {
-                let _ = report.try_send(anyhow::anyhow!("the control thread exited unexpectedly"));
+                let _ = report.send(anyhow::anyhow!("the control thread exited unexpectedly"));
             }
         };
         let thread = std::thread::Builder::new()
@@ -173,11 +179,7 @@ impl Tasks {
     }
 
     pub(crate) async fn failed(&self) -> anyhow::Error {
-        let mut failed = self.failed.lock().await;
-        failed
-            .recv()
-            .await
-            .unwrap_or_else(|| anyhow::anyhow!("all tasks ended"))
+        first_cause(&mut *self.failed.lock().await).await
     }
 
     pub(crate) async fn stop(mut self, broker: &Broker) {
@@ -238,6 +240,25 @@ impl Tasks {
             tracing::warn!("the control thread was still running at shutdown");
         }
     }
+}
+
+/// Waits for a failure, and returns the error that explains it. A failing task closes its channels
+/// before it reports its error, so the tasks that depend on it may report theirs first.
+async fn first_cause(failures: &mut mpsc::UnboundedReceiver<anyhow::Error>) -> anyhow::Error {
+    let Some(first) = failures.recv().await else {
+        return anyhow::anyhow!("all tasks ended");
+    };
+    if !first.is::<DependencyEnded>() {
+        return first;
+    }
+
+    let deadline = tokio::time::Instant::now() + CAUSE;
+    while let Ok(Some(error)) = tokio::time::timeout_at(deadline, failures.recv()).await {
+        if !error.is::<DependencyEnded>() {
+            return error;
+        }
+    }
+    first
 }
 
 /// Converts a task's panic into an error, so that the process exits. Otherwise the broker would
@@ -384,6 +405,20 @@ mod tests {
             let (status, body) = read.await.unwrap();
             assert_eq!(status, 200, "{body}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cause_of_a_failure_is_reported_even_if_its_consequences_arrive_first() {
+        let consequence = |task| anyhow::anyhow!(DependencyEnded("the control task")).context(task);
+        let (report, mut failures) = mpsc::unbounded_channel();
+
+        report.send(consequence("replicas")).unwrap();
+        report.send(consequence("groups")).unwrap();
+        report.send(anyhow::anyhow!("the cause")).unwrap();
+        assert_eq!(first_cause(&mut failures).await.to_string(), "the cause");
+
+        report.send(consequence("replicas")).unwrap();
+        assert_eq!(first_cause(&mut failures).await.to_string(), "replicas");
     }
 
     #[tokio::test]

@@ -28,14 +28,15 @@ def assert_serves(deployment: Deployment) -> None:
     assert {record["value"] for record in records} == {"kept"}
 
 
-def assert_refused(deployment: Deployment, broker: int, path: str) -> None:
+def assert_refused(deployment: Deployment, broker: int, path: str, current: list[int]) -> None:
+    """Checks that `broker` exits, and that a broker of the `current` release logs the upgrade path."""
     assert deployment.start(broker, path).wait(DEADLINE) != 0
-    assert "upgrade all brokers to 0.3.0 first" in deployment.log(f"broker-{broker}")
+    assert any("upgrade all brokers to 0.3.0 first" in deployment.log(f"broker-{other}") for other in current)
 
 
 def test_a_current_broker_refuses_to_start_beside_them_and_does_not_migrate_its_volume(deployment: Deployment) -> None:
     deployment.stop("broker-1")
-    assert_refused(deployment, 1, CURRENT)
+    assert_refused(deployment, 1, CURRENT, current=[1])
 
     deployment.start(1, OUTDATED)
     assert_serves(deployment)
@@ -48,7 +49,7 @@ def test_once_all_are_stopped_their_volumes_are_upgraded_and_none_can_rejoin(dep
     deployment.start(3, CURRENT)
     deployment.call("POST", "/admin/topics?name=later&rf=2&wait=ready", broker=3, admin=True)
 
-    assert_refused(deployment, 1, OUTDATED)
+    assert_refused(deployment, 1, OUTDATED, current=[2, 3])
 
     deployment.start(1, CURRENT)
     assert_serves(deployment)

@@ -501,6 +501,11 @@ impl ControlTask {
     }
 
     fn send(&mut self, to: BrokerId, message: Message) {
+        // The refused process exits, but one of release 0.2.0 does not always print the reason.
+        if let Message::RegisterRefused { reason, .. } = &message {
+            tracing::warn!(peer = %to, reason, "a broker process was refused");
+        }
+
         let outbox = self
             .outboxes
             .entry((to, message.holds_image()))

@@ -8,6 +8,7 @@ mod restore;
 mod signals;
 mod views;
 
+use crate::cluster::DependencyEnded;
 use crate::cluster::control::ToControl;
 use crate::cluster::gate::Gate;
 use crate::metrics::Metrics;
@@ -405,7 +406,7 @@ impl ReplicasTask {
                 biased;
                 () = cancel.cancelled() => return Ok(()),
                 changed = self.parts.images.changed() => {
-                    anyhow::ensure!(changed.is_ok(), "the control task ended");
+                    anyhow::ensure!(changed.is_ok(), DependencyEnded("the control task"));
                     let image = self.parts.images.borrow_and_update().clone();
                     if let Some(image) = image {
                         self.step(Input::Image(image)).await?;
@@ -634,7 +635,7 @@ impl ReplicasTask {
         };
 
         let queued = self.parts.store.write(id, writes, on_synced).await;
-        queued.context("hand a write to the store")?;
+        queued.context(DependencyEnded("the store's writer"))?;
         self.issued = Some(id);
         Ok(())
     }

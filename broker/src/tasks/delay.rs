@@ -4,6 +4,7 @@
 mod delivery;
 mod scheduler;
 
+use crate::cluster::DependencyEnded;
 use crate::cluster::delayed::{Led, delay_topic_name};
 use crate::service::Service;
 use pubsub_core::control::image::Image;
@@ -38,7 +39,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         }
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),
-            changed = images.changed() => anyhow::ensure!(changed.is_ok(), "the control task ended"),
+            changed = images.changed() => anyhow::ensure!(changed.is_ok(), DependencyEnded("the control task")),
         }
     }
 }

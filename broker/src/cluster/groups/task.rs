@@ -4,6 +4,7 @@ use super::peek::PeekClient;
 use super::replay::load;
 use super::topic::{batches_of, groups_topic, led_by};
 use super::{Answer, GroupsHandle, ONE_TRY, ToGroups, refuse};
+use crate::cluster::DependencyEnded;
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::peer::link::Links;
@@ -168,7 +169,7 @@ impl GroupsTask {
                 () = cancel.cancelled() => return Ok(()),
                 _ = ticks.tick() => self.tick(),
                 changed = self.images.changed() => {
-                    anyhow::ensure!(changed.is_ok(), "the control task ended");
+                    anyhow::ensure!(changed.is_ok(), DependencyEnded("the control task"));
                     self.follow_image();
                 }
                 item = self.inbox.recv() => match item {
