@@ -15,6 +15,8 @@ const TOPIC_ALREADY_EXISTS: i16 = 36;
 /// The Kafka resource type of a topic, in configuration requests.
 const TOPIC: i8 = 2;
 const FLUSH_MESSAGES: &str = "flush.messages";
+/// The topic setting with which Kafka syncs each append on every replica.
+pub(crate) const SYNC: (&str, &str) = (FLUSH_MESSAGES, "1");
 
 /// The leader and replicas of a partition, as zero-based broker indexes.
 pub(crate) struct Placement {
@@ -23,7 +25,7 @@ pub(crate) struct Placement {
     pub(crate) replicas: Vec<usize>,
 }
 
-/// Creates a topic unless it exists. With `sync`, Kafka syncs each append on every replica.
+/// Creates a topic with these Kafka settings, unless it exists.
 ///
 /// # Errors
 /// Fails if a request fails. Also fails while a broker is missing, because that broker would lead
@@ -32,14 +34,13 @@ pub(crate) async fn create(
     address: &str,
     topic: &str,
     size: (u32, i16),
-    sync: bool,
+    settings: &[(&str, &str)],
 ) -> anyhow::Result<()> {
     let mut socket = Socket::open(address).await?;
     let response = metadata(&mut socket, &[]).await?;
     let brokers = brokers(&mut Reader::new(&response, false))?;
     ensure!(brokers == 3, "{brokers} of 3 brokers are running");
     let (partitions, replicas) = size;
-    let settings: &[_] = if sync { &[(FLUSH_MESSAGES, "1")] } else { &[] };
     let mut body = Writer::bare();
     // The request creates one topic, and leaves the assignment of replicas to the cluster.
     body.i32(1)

@@ -5,15 +5,22 @@
 //! stay warm. Only one cluster is under load at a time. The load generator sends pre-encoded
 //! requests ([`super::wire`]), so that it uses little of the CPU that it shares with the servers.
 
+use super::baseline::Baseline;
 use super::figures::{Figures, Outcome};
-use super::load::{Load, Work};
+use super::load::{Load, Protocol, Shape, Via, Work};
+use super::mixed::Bulk;
+use super::plot::Plot;
+use super::ratios::{self, Profile, Report};
 use super::server::{Cluster, Kind, System, until};
-use super::table::{BEFORE, OURS, Table};
+use super::table::{BEFORE, KAFKA, NATS_SYNCED, OURS, Table};
 use super::target::Target;
+use super::threads::Threads;
 use super::transactions::Producers;
-use super::{admin, catch_up, drive, java, latency};
+use super::{admin, catch_up, drive, java, latency, soak, sweep};
 use anyhow::{Context, ensure};
 use clap::{Parser, value_parser};
+use futures::future::try_join;
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -50,8 +57,23 @@ pub(crate) struct Args {
     warm_up_seconds: u64,
     /// Instead of the usual loads, run this many publishers. Each publishes one record of 100 B at
     /// a time and waits for the acknowledgement.
-    #[arg(long, value_parser = value_parser!(u32).range(1..=10_000))]
+    #[arg(long, group = "mode", value_parser = value_parser!(u32).range(1..=10_000))]
     publishers: Option<u32>,
+    /// Run only the loads and systems that the profile's key ratios need.
+    #[arg(long, group = "mode")]
+    key_ratios: bool,
+    /// Instead of the usual loads, measure latency at rising rates, and plot it in this SVG file.
+    #[arg(long, group = "mode", value_name = "FILE")]
+    sweep: Option<PathBuf>,
+    /// Instead of the usual loads, run the soak test on Pubsub for this long.
+    #[arg(long, group = "mode", conflicts_with_all = ["before", "only"], value_parser = value_parser!(u64).range(1..=10_000))]
+    soak_minutes: Option<u64>,
+    /// The time between two reports of the soak test, in seconds.
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
+    report_seconds: u64,
+    /// The profile that scripts/bench-peers.sh has set up. This program adds no delays itself.
+    #[arg(long, value_enum, default_value_t = Profile::Loopback)]
+    profile: Profile,
     /// Run only the loads whose name contains this text. May be repeated.
     #[arg(long)]
     only: Vec<String>,
@@ -71,6 +93,10 @@ const WARM_UP_RUN: Duration = Duration::from_secs(2);
 /// so it takes longer for JIT compilation to have a measurable effect.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
+/// The number of small requests that a new Kafka cluster gets before any load. The JVM optimizes a
+/// method after about 15,000 calls. A load with few requests a second would not get there, and its
+/// speed would look stable long before.
+const COMPILING_REQUESTS: u64 = 40_000;
 /// If the topics of a load together hold more payload than this, they are replaced with empty ones
 /// before the next round. This bounds the disk space that the benchmark uses.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
@@ -80,10 +106,13 @@ const OVERRUN_MAX: Duration = Duration::from_secs(300);
 struct Benchmark<'a> {
     args: &'a Args,
     systems: Vec<System>,
+    floor_ms: f64,
     /// The Kafka cluster, started for the first load that needs it.
     kafka: Option<Rc<Cluster>>,
     /// The Java producers, started for the first load that needs them.
     producers: Option<Producers>,
+    /// The bulk publishers of a mixed load, by the topic that they run beside.
+    bulk: HashMap<String, Bulk>,
     table: Table,
 }
 
@@ -92,13 +121,27 @@ struct Benchmark<'a> {
 /// # Errors
 /// Fails if a server can't be started, rejects a request or returns wrong records. The results so
 /// far are still printed.
+#[expect(clippy::print_stdout, reason = "the program's product")]
 pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
     let loads = loads(args)?;
+    let systems = systems(args);
+    let baseline = Baseline::measure()
+        .await
+        .context("measure the disk and the network")?;
+    println!("{}. Profile: {}.\n\n{baseline}", processor(), args.profile);
+
+    if let Some(minutes) = args.soak_minutes {
+        let interval = Duration::from_secs(args.report_seconds);
+        return soak::run(&systems[0], Duration::from_secs(60 * minutes), interval).await;
+    }
+
     let mut benchmark = Benchmark {
         args,
-        systems: systems(args),
+        systems,
+        floor_ms: baseline.floor_ms(),
         kafka: None,
         producers: None,
+        bulk: HashMap::new(),
         table: Table::default(),
     };
     let done = async {
@@ -108,27 +151,51 @@ pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
                 .await
                 .with_context(|| load.name.clone())?;
         }
-        Ok(())
+        anyhow::Ok(())
     }
     .await;
-    #[expect(clippy::print_stdout, reason = "the program's product")]
-    {
-        println!(
-            "{}. Rounds: {} of {} s.\n\n{}",
-            processor(),
-            args.rounds,
-            args.seconds,
-            benchmark.table
+    let Benchmark {
+        table,
+        systems,
+        floor_ms,
+        ..
+    } = &benchmark;
+    let ratios = Report {
+        table,
+        floor_ms: *floor_ms,
+    };
+    println!(
+        "Rounds: {} of {} s.\n\n{table}{ratios}",
+        args.rounds, args.seconds
+    );
+    done?;
+
+    if let Some(path) = &args.sweep {
+        let title = format!(
+            "Publish-to-consume latency, {} profile (floor: {floor_ms:.1} ms)",
+            args.profile
         );
+        let plot = Plot {
+            title,
+            curves: sweep::curves(table, systems),
+        };
+        std::fs::write(path, plot.to_string())
+            .with_context(|| format!("write {}", path.display()))?;
     }
-    done
+    Ok(())
 }
 
 fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
     if let Some(publishers) = args.publishers {
         return Ok(vec![Load::of(publishers)]);
     }
-    let mut loads = Load::all();
+    let mut loads = if args.key_ratios {
+        ratios::loads(args.profile)
+    } else if args.sweep.is_some() {
+        sweep::loads()
+    } else {
+        Load::all()
+    };
     loads.retain(|load| {
         args.kafka.is_some() || !matches!(load.work, Work::Tool | Work::Transactions(_))
     });
@@ -152,7 +219,7 @@ fn systems(args: &Args) -> Vec<System> {
         (OURS, Kind::Pubsub, Some(&args.pubsub), 0),
         (BEFORE, Kind::Pubsub, args.before.as_ref(), 100),
         (
-            "NATS, synced",
+            NATS_SYNCED,
             Kind::Nats { sync: true },
             args.nats.as_ref(),
             200,
@@ -164,12 +231,7 @@ fn systems(args: &Args) -> Vec<System> {
             args.kafka.as_ref(),
             400,
         ),
-        (
-            "Kafka",
-            Kind::Kafka { sync: false },
-            args.kafka.as_ref(),
-            400,
-        ),
+        (KAFKA, Kind::Kafka { sync: false }, args.kafka.as_ref(), 400),
     ];
     let system = |(name, kind, program, ports): (_, _, Option<&PathBuf>, u16)| {
         Some(System {
@@ -215,9 +277,7 @@ fn processor() -> String {
 
 impl Benchmark<'_> {
     async fn rounds(&mut self, load: &Load) -> anyhow::Result<()> {
-        let Args {
-            rounds, seconds, ..
-        } = *self.args;
+        let rounds = self.args.rounds;
         self.warm_kafka(load).await?;
         let mut targets = Vec::new();
         for round in 1..=rounds {
@@ -226,25 +286,46 @@ impl Benchmark<'_> {
             }
             let systems: Vec<&str> = targets.iter().map(|target| target.system.name).collect();
             for index in order(&systems, round) {
-                let target = &mut targets[index];
-                let system = target.system.name;
-                let partitions = target.partitions;
-                let figures = self
-                    .measure(target, load, Duration::from_secs(seconds))
-                    .await?;
-                eprintln!(
-                    "{}, partitions: {partitions}, round {round}/{rounds}: {system}: {figures}",
-                    load.name
-                );
-                self.table.add(&load.name, partitions, system, figures);
+                self.round(&mut targets[index], load, round).await?;
             }
-            if round == rounds || is_full(&targets, load) {
+            if round == rounds || self.is_full(&targets, load) {
                 for target in targets.drain(..) {
                     self.remove(target, load).await?;
                 }
             }
         }
         Ok(())
+    }
+
+    async fn round(&mut self, target: &mut Target, load: &Load, round: u32) -> anyhow::Result<()> {
+        let Args {
+            rounds, seconds, ..
+        } = *self.args;
+        let system = target.system.name;
+        let partitions = target.partitions;
+        for step in load.steps() {
+            let figures = self
+                .measure(target, &step, Duration::from_secs(seconds))
+                .await?;
+            eprintln!(
+                "{}, partitions: {partitions}, round {round}/{rounds}: {system}: {figures}",
+                step.name
+            );
+
+            let saturated =
+                matches!(load.work, Work::Sweep) && sweep::is_saturated(&step, &figures.outcome);
+            self.table.add(&step.name, partitions, system, figures);
+            if saturated {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_full(&self, targets: &[Target], load: &Load) -> bool {
+        let records: u64 = targets.iter().map(|target| target.records).sum();
+        let bulk_bytes: u64 = self.bulk.values().map(Bulk::payload_bytes).sum();
+        records * load.bytes as u64 + bulk_bytes > PAYLOAD_BYTES_MAX
     }
 
     fn cluster(&mut self, system: &System) -> anyhow::Result<Rc<Cluster>> {
@@ -280,6 +361,11 @@ impl Benchmark<'_> {
         }
         for target in &mut targets {
             self.measure(target, &load.warm_up(), PRIMING).await?;
+            if matches!(load.work, Work::Mixed(_)) {
+                let bulk = tokio::time::timeout(OVERRUN_MAX, Bulk::prepare(target)).await;
+                self.bulk
+                    .insert(target.topic.clone(), bulk.context("timed out")??);
+            }
         }
         Ok(targets)
     }
@@ -305,7 +391,12 @@ impl Benchmark<'_> {
             .iter()
             .filter(|it| load.protocol(system.kind, **it).is_some())
         {
+            let is_new = self.kafka.is_none();
             let cluster = self.cluster(&system)?;
+            if is_new {
+                compile_kafka(&system, &cluster, limit).await?;
+            }
+
             let mut speeds = Vec::new();
             let mut spent = Duration::ZERO;
             let warming = |speeds: &[f64], spent| !is_stable(speeds) && spent < limit;
@@ -313,7 +404,8 @@ impl Benchmark<'_> {
                 let mut target = prepare(&system, &cluster, &load, partitions)
                     .await?
                     .context("no target")?;
-                while warming(&speeds, spent) && !is_full(std::slice::from_ref(&target), &load) {
+                while warming(&speeds, spent) && !self.is_full(std::slice::from_ref(&target), &load)
+                {
                     let begun = Instant::now();
                     let outcome = self
                         .measure(&mut target, &load, run.min(limit))
@@ -351,6 +443,7 @@ impl Benchmark<'_> {
                 .await
                 .context("timed out")??;
         }
+        self.bulk.remove(&target.topic);
         target.remove().await
     }
 
@@ -365,6 +458,11 @@ impl Benchmark<'_> {
             until(async || admin::sync_internal_logs(&addresses, sync).await).await?;
             target.cluster.settle().await?;
         }
+        let pids = match (load.work, target.system.kind) {
+            (Work::Publish(Shape::Incompressible(_)), Kind::Pubsub) => target.cluster.pids()?,
+            _ => Vec::new(),
+        };
+        let threads_before = Threads::read(&pids);
         let before = target.cluster.usage()?;
         let outcome = tokio::time::timeout(time + OVERRUN_MAX, self.run(target, load, time)).await;
         let outcome = outcome
@@ -372,15 +470,16 @@ impl Benchmark<'_> {
             .and_then(|done| done)
             .with_context(|| target.system.name)?;
         let after = target.cluster.usage()?;
+        let threads = Threads::read(&pids)
+            .busiest_since(&threads_before, outcome.records * load.bytes as u64);
         let settled = target.cluster.settle().await?;
         if !matches!(load.work, Work::CatchUp(_)) {
             target.records += outcome.records;
         }
-        Ok(Figures::new(
-            outcome,
-            load.bytes,
-            [&before, &after, &settled],
-        ))
+        Ok(Figures {
+            threads,
+            ..Figures::new(outcome, load.bytes, [&before, &after, &settled])
+        })
     }
 
     async fn run(
@@ -392,7 +491,15 @@ impl Benchmark<'_> {
         let jars = self.args.kafka.as_ref().context("no --kafka");
         match load.work {
             Work::Publish(shape) => drive::run(target, shape, load.bytes, time).await,
-            Work::Latency(rate) => latency::run(target, rate, load.bytes, time).await,
+            Work::Latency(rate) => {
+                latency::run(target, rate, load.bytes, time, self.floor_ms).await
+            }
+            Work::Mixed(rate) => {
+                let latency = latency::run(target, rate, load.bytes, time, self.floor_ms);
+                let (outcome, ()) = try_join(latency, self.bulk[&target.topic].run(time)).await?;
+                Ok(outcome)
+            }
+            Work::Sweep => unreachable!("a sweep runs as its steps"),
             Work::CatchUp(backlog) => catch_up::run(target, backlog, load.bytes, time).await,
             Work::Tool => java::run(target, jars?, load.bytes).await,
             Work::Transactions(count) => {
@@ -404,6 +511,41 @@ impl Benchmark<'_> {
             }
         }
     }
+}
+
+/// Sends [`COMPILING_REQUESTS`] to a new Kafka cluster, or as many as fit into `limit`.
+async fn compile_kafka(
+    system: &System,
+    cluster: &Rc<Cluster>,
+    limit: Duration,
+) -> anyhow::Result<()> {
+    // With three partitions, each broker runs the code of both a leader and a follower. Each
+    // connection has one record in flight, so the records count the requests.
+    let target = Target::create(
+        system,
+        cluster.clone(),
+        Protocol::Kafka,
+        3,
+        Via::Leader,
+        &[],
+    )
+    .await?;
+    let started = Instant::now();
+    let mut requests = 0;
+    let mut rates = Vec::new();
+    while requests < COMPILING_REQUESTS && started.elapsed() < limit {
+        let run = drive::run(&target, Shape::Spread(3), 100, WARM_UP_RUN);
+        let outcome = tokio::time::timeout(OVERRUN_MAX, run)
+            .await
+            .context("timed out")??;
+        requests += outcome.records;
+        rates.push(outcome.rate);
+    }
+    eprintln!(
+        "Kafka served {requests} small requests in {:.0?}: {rates:.0?}",
+        started.elapsed()
+    );
+    target.remove().await
 }
 
 /// Creates the topic for a load and publishes its backlog, if any. Returns `None` if the load does
@@ -418,7 +560,7 @@ async fn prepare(
         return Ok(None);
     };
     let mut target =
-        Target::create(system, cluster.clone(), protocol, partitions, load.via).await?;
+        Target::create(system, cluster.clone(), protocol, partitions, load.via, &[]).await?;
     if let Work::CatchUp(backlog) = load.work {
         let filled =
             tokio::time::timeout(OVERRUN_MAX, catch_up::fill(&target, backlog, load.bytes)).await;
@@ -427,10 +569,6 @@ async fn prepare(
         target.records = backlog.records * u64::from(partitions);
     }
     Ok(Some(target))
-}
-
-fn is_full(targets: &[Target], load: &Load) -> bool {
-    targets.iter().map(|target| target.records).sum::<u64>() * load.bytes as u64 > PAYLOAD_BYTES_MAX
 }
 
 /// Returns the order in which to measure the systems in a round, as indexes into `systems`. In even

@@ -11,6 +11,7 @@ use super::values::{self, Numbered};
 use super::wire::Wire;
 use super::{client, socket};
 use anyhow::{Context, bail, ensure};
+use futures::future::try_join_all;
 use pubsub_core::record::{Compression, ValueKind};
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use std::collections::HashMap;
@@ -20,7 +21,15 @@ use tokio::net::TcpStream;
 
 const BYTES: &str = "application/octet-stream";
 
-/// One connection that publishes records during a benchmark workload.
+/// An open connection with its encoded requests.
+pub(crate) struct Connection {
+    pub(crate) stream: TcpStream,
+    pub(crate) wire: Box<dyn Wire>,
+    /// The most records that may be in flight.
+    pub(crate) in_flight: u32,
+}
+
+/// The settings from which one connection's requests are encoded.
 struct Publisher<'a> {
     target: &'a Target,
     shape: Shape,
@@ -160,6 +169,39 @@ fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
     [&b"{\"records\":["[..], &records.join(&b','), b"]}"].concat()
 }
 
+/// Opens the connections of a workload, and encodes their requests.
+pub(crate) async fn connect(
+    target: &Target,
+    shape: Shape,
+    bytes: usize,
+) -> anyhow::Result<Vec<Connection>> {
+    let shares = connections(shape, target.protocol, u32::try_from(target.routes.len())?);
+    let open = async |((number, in_flight), route): ((u32, u32), &Route)| {
+        let wire = Publisher {
+            target,
+            shape,
+            bytes,
+            number,
+            route,
+            in_flight,
+        }
+        .wire()?;
+        let stream = socket::connect(&route.address).await?;
+        Ok(Connection {
+            stream,
+            wire,
+            in_flight,
+        })
+    };
+    try_join_all(
+        (0..)
+            .zip(shares)
+            .zip(target.routes.iter().cycle())
+            .map(open),
+    )
+    .await
+}
+
 /// Publishes values of size `bytes` to `target` for the duration `time`.
 ///
 /// # Errors
@@ -170,43 +212,33 @@ pub(crate) async fn run(
     bytes: usize,
     time: Duration,
 ) -> anyhow::Result<Outcome> {
-    let connections = connections(shape, target.protocol, u32::try_from(target.routes.len())?);
-    let mut wires = Vec::new();
-    for ((number, in_flight), route) in (0..).zip(connections).zip(target.routes.iter().cycle()) {
-        let wire = Publisher {
-            target,
-            shape,
-            bytes,
-            number,
-            route,
-            in_flight,
-        }
-        .wire()?;
-        wires.push((socket::connect(&route.address).await?, wire, in_flight));
-    }
+    let connections = connect(target, shape, bytes).await?;
     // Imitate a Kafka producer, which waits briefly before it sends so that it can batch more
     // records (`linger.ms`). Kafka's default is 5 ms, but this benchmark uses a shorter wait.
+    // A lone publisher has nothing to batch, so for it the wait would only add latency.
     let lingers = matches!(
         (shape, target.protocol),
-        (Shape::Single(_), Protocol::Kafka)
+        (Shape::Single(2..), Protocol::Kafka)
     );
     let linger = lingers.then_some(Duration::from_micros(500));
     let begun = Instant::now();
-    let work = wires
+    let work = connections
         .into_iter()
-        .map(|(stream, wire, in_flight)| drive(stream, wire, in_flight, linger, begun + time));
-    let seen = futures::future::try_join_all(work).await?;
+        .map(|connection| drive(connection, linger, begun + time));
+    let seen = try_join_all(work).await?;
     Ok(Outcome::of(seen, begun.elapsed()))
 }
 
 async fn drive(
-    mut stream: TcpStream,
-    mut wire: Box<dyn Wire>,
-    in_flight: u32,
+    connection: Connection,
     linger: Option<Duration>,
     until: Instant,
 ) -> anyhow::Result<Seen> {
-    let mut idle = in_flight;
+    let Connection {
+        mut stream,
+        mut wire,
+        in_flight: mut idle,
+    } = connection;
     let mut number = 0;
     let mut seen = Seen::default();
     let mut waiting: HashMap<u32, (Instant, u32)> = HashMap::new();

@@ -1,6 +1,7 @@
 //! The measurements from one run of a benchmark workload.
 
 use super::server::Usage;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -59,7 +60,7 @@ impl Outcome {
 }
 
 /// The clients' measurements and the servers' resource usage.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Figures {
     pub(crate) outcome: Outcome,
     /// CPU time of the busiest server, in microseconds per record.
@@ -71,6 +72,9 @@ pub(crate) struct Figures {
     pub(crate) written: f64,
     /// Memory use of the server that uses the most, in MiB.
     pub(crate) memory: f64,
+    /// For each thread name, the CPU time of the busiest such thread, in nanoseconds per byte of
+    /// record values. It is empty except for Pubsub under a load of incompressible batches.
+    pub(crate) threads: BTreeMap<String, f64>,
 }
 
 impl Figures {
@@ -103,6 +107,24 @@ impl Figures {
                 .map(|it| it.memory_mib)
                 .max()
                 .unwrap_or_default() as f64,
+            threads: BTreeMap::new(),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example(rate: f64, p50: f64, p99: f64) -> Self {
+        Self {
+            outcome: Outcome {
+                records: 1,
+                rate,
+                p50,
+                p99,
+            },
+            busiest_us: 3.0,
+            all_us: 4.0,
+            written: 5.0,
+            memory: 6.0,
+            threads: BTreeMap::new(),
         }
     }
 }

@@ -11,9 +11,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The number of publishers. They take turns, so that a slow acknowledgement does not delay the
-/// next record.
-const PUBLISHERS: u32 = 32;
+/// Publishers take turns, so that a slow acknowledgement does not delay the next record. Each has a
+/// turn every `TURN_MS`, or every `TURN_FLOORS` latency floors if that is longer.
+const TURN_MS: f64 = 32.0;
+const TURN_FLOORS: f64 = 3.0;
+const PUBLISHERS_MIN: u32 = 32;
+/// This many connections fit the usual limit of 1,024 open files.
+const PUBLISHERS_MAX: u32 = 900;
 /// The delay before the first publish. It gives the consumer's first request time to reach the
 /// broker before any record does.
 const HEAD_START: Duration = Duration::from_millis(10);
@@ -32,17 +36,19 @@ pub(crate) async fn run(
     rate: u32,
     bytes: usize,
     time: Duration,
+    floor_ms: f64,
 ) -> anyhow::Result<Outcome> {
     let route = &target.routes[0];
     let total = u32::try_from(time.as_millis() * u128::from(rate) / 1_000)?;
     let values = Numbered::new(bytes);
-    let publishers = try_join_all((0..PUBLISHERS).map(|_| target.client(route))).await?;
+    let count = publisher_count(rate, floor_ms);
+    let publishers = try_join_all((0..count).map(|_| target.client(route))).await?;
     let mut consumer = target.client(route).await?;
     consumer.subscribe().await?;
     let in_flight = RefCell::new(HashMap::new());
     let begun = Instant::now() + HEAD_START;
     let publish = async |first: u32, mut client: Client| {
-        for number in (first..total).step_by(PUBLISHERS as usize) {
+        for number in (first..total).step_by(count as usize) {
             let mut since = begun + Duration::from_secs(number.into()) / rate;
             // If the publisher is early, it sleeps. Latency is then measured from the end of the
             // sleep, to exclude the timer's own delay. If a slow broker has made the publisher
@@ -82,4 +88,9 @@ pub(crate) async fn run(
         .map(|(first, client)| publish(first, client));
     let (_, seen) = try_join(try_join_all(publishers), consume).await?;
     Ok(Outcome::of(vec![seen], begun.elapsed()))
+}
+
+fn publisher_count(rate: u32, floor_ms: f64) -> u32 {
+    let needed = f64::from(rate) * TURN_MS.max(TURN_FLOORS * floor_ms) / 1e3;
+    (needed as u32).clamp(PUBLISHERS_MIN, PUBLISHERS_MAX)
 }

@@ -2,6 +2,18 @@
 
 use super::server::Kind;
 
+/// The names of the loads that key ratios refer to.
+pub(crate) const BULK: &str = "incompressible batches of 200, 1 KiB";
+pub(crate) const LATENCY: &str = "publish-to-consume latency at 1,000/s, 100 B";
+pub(crate) const MIXED: &str = "mixed load at 1,000/s, 100 B";
+pub(crate) const PUBLISHERS: &str = "64 single publishers, 100 B";
+pub(crate) const STREAMS: &str = "256 single records in flight, 100 B";
+/// The records in a batch of a bulk publisher, and the size of their values.
+pub(crate) const BULK_BATCH: u32 = 200;
+pub(crate) const BULK_BYTES: usize = 1_024;
+/// The rates of a sweep, in records per second.
+const SWEEP_RATES: [u32; 7] = [250, 500, 1_000, 2_000, 4_000, 8_000, 16_000];
+
 /// One workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
@@ -16,6 +28,15 @@ pub(crate) struct Load {
     pub(crate) via: Via,
     /// The protocol that is used with Pubsub.
     protocol: Protocol,
+    peers: Peers,
+}
+
+/// The systems besides Pubsub that a load runs against, if it applies to them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Peers {
+    All,
+    Only(Kind),
+    None,
 }
 
 /// What the clients do.
@@ -26,6 +47,10 @@ pub(crate) enum Work {
     /// Publish this many records per second, and measure how long they take to reach a waiting
     /// consumer.
     Latency(u32),
+    /// Like `Latency`, beside a bulk publisher on another topic of the same leader.
+    Mixed(u32),
+    /// `Latency` at one rate after another.
+    Sweep,
     /// Read records that were published before.
     CatchUp(Backlog),
     /// Run Kafka's performance tool.
@@ -78,8 +103,18 @@ pub(crate) enum Protocol {
     Nats,
 }
 
+/// Returns the name of a load's variant that uses the Kafka protocol.
+pub(crate) fn in_kafka_protocol(name: &str) -> String {
+    format!("{name}, Kafka protocol")
+}
+
+/// Returns the name of a mixed load's step without the bulk publisher.
+pub(crate) fn alone(name: &str) -> String {
+    format!("{name}, alone")
+}
+
 impl Load {
-    fn new(name: &str, work: Work, bytes: usize) -> Self {
+    pub(crate) fn new(name: &str, work: Work, bytes: usize) -> Self {
         let name = name.to_owned();
         Self {
             name,
@@ -88,17 +123,22 @@ impl Load {
             partitions: &[1],
             via: Via::Leader,
             protocol: Protocol::Http,
+            peers: Peers::All,
         }
     }
 
-    fn over(self, partitions: &'static [u32]) -> Self {
+    pub(crate) fn against(self, peers: Peers) -> Self {
+        Self { peers, ..self }
+    }
+
+    pub(crate) fn over(self, partitions: &'static [u32]) -> Self {
         Self { partitions, ..self }
     }
 
     /// Returns two variants of this workload: one that uses HTTP, and one that uses the Kafka
     /// protocol.
-    fn in_both_protocols(self) -> [Self; 2] {
-        let name = format!("{}, Kafka protocol", self.name);
+    pub(crate) fn in_both_protocols(self) -> [Self; 2] {
+        let name = in_kafka_protocol(&self.name);
         [
             self.clone(),
             Self {
@@ -115,13 +155,11 @@ impl Load {
             protocol: Protocol::Kafka,
             ..Self::new(name, Work::Tool, bytes)
         };
-        let latency = Self::new(
-            "publish-to-consume latency at 1,000/s, 100 B",
-            Work::Latency(1_000),
-            100,
-        );
+        let latency = Self::new(LATENCY, Work::Latency(1_000), 100);
+        let mixed = Self::new(MIXED, Work::Mixed(1_000), 100).against(Peers::None);
         let mut all = Self::publishes();
         all.extend(latency.in_both_protocols());
+        all.extend(mixed.in_both_protocols());
         all.extend(Self::reads());
         all.push(tool("Kafka's performance tool, 100 B", 100));
         all.push(tool("Kafka's performance tool, 1 KiB", 1_024));
@@ -151,22 +189,18 @@ impl Load {
                 via: Via::Follower,
                 ..forwarded
             },
-            load("256 single records in flight, 100 B", Shape::Streams, 100),
+            load(STREAMS, Shape::Streams, 100),
             load("batches of 200, 1 KiB", Shape::Batches(200), 1_024),
         ];
         let both = [
-            load("64 single publishers, 100 B", Shape::Single(64), 100).over(&[1, 100]),
+            load(PUBLISHERS, Shape::Single(64), 100).over(&[1, 100]),
             load("batches of 1,000, 100 B", Shape::Batches(1_000), 100).over(&[1, 100]),
             load(
                 "incompressible batches of 1,000, 100 B",
                 Shape::Incompressible(1_000),
                 100,
             ),
-            load(
-                "incompressible batches of 200, 1 KiB",
-                Shape::Incompressible(200),
-                1_024,
-            ),
+            load(BULK, Shape::Incompressible(BULK_BATCH), BULK_BYTES),
             load(
                 "incompressible batches of 1 MB, 1 kB",
                 Shape::Incompressible(1_000),
@@ -223,6 +257,26 @@ impl Load {
         )
     }
 
+    /// Returns the loads that one round measures on a topic, in their order.
+    pub(crate) fn steps(&self) -> Vec<Self> {
+        let latency = |name, rate| Self {
+            name,
+            work: Work::Latency(rate),
+            ..self.clone()
+        };
+        match self.work {
+            Work::Mixed(rate) => vec![latency(alone(&self.name), rate), self.clone()],
+            Work::Sweep => SWEEP_RATES
+                .map(|rate| latency(format!("{}, {rate}/s", self.name), rate))
+                .into(),
+            Work::Publish(_)
+            | Work::Latency(_)
+            | Work::CatchUp(_)
+            | Work::Tool
+            | Work::Transactions(_) => vec![self.clone()],
+        }
+    }
+
     /// Returns the workload to run as a warm-up before this workload is measured.
     pub(crate) fn warm_up(&self) -> Self {
         match self.work {
@@ -235,6 +289,10 @@ impl Load {
                     ..self.clone()
                 }
             }
+            Work::Mixed(_) | Work::Sweep => Self {
+                work: Work::Latency(1_000),
+                ..self.clone()
+            },
             Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) | Work::Transactions(_) => {
                 self.clone()
             }
@@ -246,8 +304,14 @@ impl Load {
     pub(crate) fn protocol(&self, kind: Kind, partitions: u32) -> Option<Protocol> {
         let basic = self.protocol == Protocol::Http && partitions == 1 && self.via == Via::Leader;
         let in_kafka = self.protocol == Protocol::Kafka;
+        let wanted = match self.peers {
+            Peers::All => true,
+            Peers::Only(peer) => peer == kind,
+            Peers::None => false,
+        };
         match (kind, self.work) {
             (Kind::Pubsub, _) => Some(self.protocol),
+            _ if !wanted => None,
             // A NATS stream has no partitions, and NATS clients neither batch nor compress.
             (Kind::Nats { .. }, Work::Publish(Shape::Incompressible(_)) | Work::CatchUp(_)) => None,
             (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),

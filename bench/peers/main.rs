@@ -2,6 +2,7 @@
 //! comparison starts in [`compare()`].
 
 mod admin;
+mod baseline;
 mod catch_up;
 mod client;
 mod compare;
@@ -12,12 +13,20 @@ mod http;
 mod java;
 mod kafka;
 mod latency;
+mod level;
 mod load;
+mod mixed;
 mod nats;
+mod paced;
+mod plot;
+mod ratios;
 mod server;
+mod soak;
 mod socket;
+mod sweep;
 mod table;
 mod target;
+mod threads;
 mod transactions;
 mod values;
 mod wire;

@@ -3,6 +3,7 @@
 
 use anyhow::{Context, bail, ensure};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Program, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 /// The kind of system under test.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Pubsub, as started by `pubsub local`.
     Pubsub,
@@ -172,11 +173,16 @@ impl Cluster {
         entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
     }
 
-    /// Reads the current resource usage of each server.
+    /// Returns the disk space that all servers use.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        disk_bytes(self.data.path())
+    }
+
+    /// Returns the process ids of the servers.
     ///
     /// # Errors
-    /// Fails if a server has exited.
-    pub(crate) fn usage(&self) -> anyhow::Result<Vec<Usage>> {
+    /// Fails if a Pubsub broker has exited.
+    pub(crate) fn pids(&self) -> anyhow::Result<Vec<u32>> {
         let mut pids: Vec<u32> = self.children.iter().filter_map(Child::id).collect();
         if let (Kind::Pubsub, &[parent]) = (self.system.kind, &pids[..]) {
             pids = self
@@ -186,6 +192,14 @@ impl Cluster {
                 .into_iter()
                 .collect::<Result<_, _>>()?;
         }
+        Ok(pids)
+    }
+
+    /// Reads the current resource usage of each server.
+    ///
+    /// # Errors
+    /// Fails if a server has exited.
+    pub(crate) fn usage(&self) -> anyhow::Result<Vec<Usage>> {
         let usage = |pid: u32| {
             let read = |file: &str| {
                 fs::read_to_string(format!("/proc/{pid}/{file}"))
@@ -197,7 +211,7 @@ impl Cluster {
                 memory_mib: field(&read("status")?, "VmRSS:")? / 1_024,
             })
         };
-        pids.into_iter().map(usage).collect()
+        self.pids()?.into_iter().map(usage).collect()
     }
 
     /// Waits until the servers have stopped writing and all data is flushed to disk, and returns
@@ -249,6 +263,22 @@ impl Drop for Cluster {
             std::thread::sleep(BETWEEN);
         }
     }
+}
+
+/// Counts allocated blocks, because files may have holes. A file that is deleted meanwhile counts
+/// as empty.
+fn disk_bytes(directory: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    };
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(size)
+        .sum()
 }
 
 fn field(text: &str, name: &str) -> anyhow::Result<u64> {

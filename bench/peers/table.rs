@@ -7,33 +7,60 @@ use std::fmt;
 /// The names of the build under test and of the baseline build.
 pub(crate) const OURS: &str = "Pubsub";
 pub(crate) const BEFORE: &str = "Pubsub before";
+/// The names of the peers that key ratios refer to.
+pub(crate) const NATS_SYNCED: &str = "NATS, synced";
+pub(crate) const KAFKA: &str = "Kafka";
+/// Threads that use less than this share of the busiest thread's CPU time are not listed.
+const THREAD_SHARE_MIN: f64 = 0.1;
 
 /// The result rows, in the order in which they were first measured.
 #[derive(Debug, Default)]
 pub(crate) struct Table(Vec<Row>);
 
 #[derive(Debug)]
-struct Row {
+pub(crate) struct Row {
     load: String,
     partitions: u32,
     system: &'static str,
     rounds: Vec<Figures>,
 }
 
-type Column = fn(&Figures) -> f64;
-const RATE: Column = |it| it.outcome.rate;
-const P50: Column = |it| it.outcome.p50;
-const P99: Column = |it| it.outcome.p99;
+pub(crate) type Column = fn(&Figures) -> f64;
+pub(crate) const RATE: Column = |it| it.outcome.rate;
+pub(crate) const P50: Column = |it| it.outcome.p50;
+pub(crate) const P99: Column = |it| it.outcome.p99;
 
 impl Row {
-    fn median(&self, column: Column) -> f64 {
-        median(self.rounds.iter().map(column).collect())
+    pub(crate) fn values(&self, column: Column) -> Vec<f64> {
+        self.rounds.iter().map(column).collect()
+    }
+
+    pub(crate) fn median(&self, column: Column) -> f64 {
+        median(self.values(column))
+    }
+
+    /// Returns the busy threads with their median nanoseconds per byte, the busiest first.
+    fn threads(&self) -> Vec<(&str, f64)> {
+        let per_byte = |name: &str| {
+            let rounds = self
+                .rounds
+                .iter()
+                .map(|round| round.threads.get(name).copied().unwrap_or_default());
+            median(rounds.collect())
+        };
+        let names = self.rounds[0].threads.keys();
+        let mut threads: Vec<_> = names.map(|name| (name.as_str(), per_byte(name))).collect();
+        threads.sort_by(|one, other| other.1.total_cmp(&one.1));
+
+        let busiest = threads.first().map_or(0.0, |(_, ns)| *ns);
+        threads.retain(|(_, ns)| *ns > THREAD_SHARE_MIN * busiest);
+        threads
     }
 
     /// Returns one ratio per round: this row's value in `column`, divided by the value of `other`
     /// in the same round. Comparing within a round cancels out changes in the machine's speed over
     /// time.
-    fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
+    pub(crate) fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
         self.rounds
             .iter()
             .zip(&other.rounds)
@@ -51,7 +78,7 @@ impl Row {
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     if values.len().is_multiple_of(2) {
@@ -87,7 +114,7 @@ impl Table {
         })
     }
 
-    fn row(&self, load: &str, partitions: u32, system: &str) -> Option<&Row> {
+    pub(crate) fn row(&self, load: &str, partitions: u32, system: &str) -> Option<&Row> {
         self.position(load, partitions, system)
             .map(|index| &self.0[index])
     }
@@ -125,6 +152,31 @@ impl Table {
                 row.median(|it| it.written),
                 row.median(|it| it.memory),
             )?;
+        }
+        Ok(())
+    }
+
+    fn write_threads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\nThe busiest thread of each name, over all brokers:\n")?;
+        writeln!(
+            f,
+            "| load | partitions | system | thread | CPU ns a byte | MB/s that would fill a core |"
+        )?;
+        writeln!(f, "|---|---|---|---|---|---|")?;
+        for row in &self.0 {
+            let Row {
+                load,
+                partitions,
+                system,
+                ..
+            } = row;
+            for (thread, ns) in row.threads() {
+                writeln!(
+                    f,
+                    "| {load} | {partitions} | {system} | {thread} | {ns:.2} | {:.0} |",
+                    1e3 / ns
+                )?;
+            }
         }
         Ok(())
     }
@@ -172,29 +224,38 @@ impl fmt::Display for Table {
         if self.0.iter().any(|row| row.system == BEFORE) {
             self.write_changes(f)?;
         }
+        if self.0.iter().any(|row| !row.threads().is_empty()) {
+            self.write_threads(f)?;
+        }
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::Outcome;
     use super::*;
 
     fn figures(rate: f64) -> Figures {
-        let outcome = Outcome {
-            records: 1,
-            rate,
-            p50: 1.0,
-            p99: 2.0,
-        };
-        Figures {
-            outcome,
-            busiest_us: 3.0,
-            all_us: 4.0,
-            written: 5.0,
-            memory: 6.0,
-        }
+        Figures::example(rate, 1.0, 2.0)
+    }
+
+    #[test]
+    fn threads_are_listed_busiest_first_with_the_rate_that_saturates_them() {
+        let mut table = Table::default();
+        let threads = [("idle", 0.001), ("rewriter", 1.0), ("writer", 4.0)];
+        let threads = threads.map(|(name, ns)| (name.to_owned(), ns)).into();
+        table.add(
+            "load",
+            1,
+            OURS,
+            Figures {
+                threads,
+                ..figures(1.0)
+            },
+        );
+        let text = table.to_string();
+        let rows = "| load | 1 | Pubsub | writer | 4.00 | 250 |\n| load | 1 | Pubsub | rewriter | 1.00 | 1000 |\n";
+        assert!(text.ends_with(rows), "{text}");
     }
 
     #[test]

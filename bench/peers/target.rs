@@ -45,7 +45,8 @@ impl Route {
 }
 
 impl Target {
-    /// Creates an empty topic and waits until its leaders serve it.
+    /// Creates an empty topic and waits until its leaders serve it. `settings` are Kafka's topic
+    /// settings, and do not apply to NATS.
     ///
     /// # Errors
     /// When the cluster or the topic does not become ready in time.
@@ -55,6 +56,7 @@ impl Target {
         protocol: Protocol,
         partitions: u32,
         via: Via,
+        settings: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
         let topic = format!("orders-{}", TOPICS.fetch_add(1, Ordering::Relaxed));
         let size = (partitions, if via == Via::NoReplica { 2 } else { 3 });
@@ -62,9 +64,12 @@ impl Target {
             Kind::Nats { .. } => {
                 until(async || Ok(vec![admin::stream(&cluster.address(0)).await?])).await
             }
-            Kind::Pubsub => until(async || create_topic(&cluster, &topic, size, false).await).await,
-            Kind::Kafka { sync } => {
-                until(async || create_topic(&cluster, &topic, size, sync).await).await
+            Kind::Pubsub | Kind::Kafka { sync: false } => {
+                until(async || create_topic(&cluster, &topic, size, settings).await).await
+            }
+            Kind::Kafka { sync: true } => {
+                let settings = [settings, &[admin::SYNC]].concat();
+                until(async || create_topic(&cluster, &topic, size, &settings).await).await
             }
         };
         let placements = placements.with_context(|| {
@@ -117,9 +122,9 @@ async fn create_topic(
     cluster: &Cluster,
     topic: &str,
     size: (u32, i16),
-    sync: bool,
+    settings: &[(&str, &str)],
 ) -> anyhow::Result<Vec<Placement>> {
-    admin::create(&cluster.kafka_address(0), topic, size, sync).await?;
+    admin::create(&cluster.kafka_address(0), topic, size, settings).await?;
     let placements = admin::placements(&cluster.kafka_address(0), topic).await?;
     ensure!(
         placements.len() == size.0 as usize,
