@@ -2,7 +2,8 @@
 # Compares this checkout with NATS JetStream and Kafka on this machine, which are fetched the first time: see docs/reference/performance.md.
 # It measures what the container image holds, or the program that PUBSUB_PROGRAM names. All arguments go to the load generator, e.g.
 # `--rounds 5 --only batches`, or `--before PROGRAM` to compare with another build too. With `--no-peers`, NATS and Kafka are neither
-# installed nor started.
+# installed nor started. `--profile cloud` makes each sync longer by `--sync-ms` (2) and each round trip by `--round-trip-ms` (1).
+# PUBSUB_BENCH_PROGRAM names a load generator that is already built.
 set -euo pipefail
 
 nats=v2.15.2
@@ -37,10 +38,38 @@ install_peers() {
 }
 
 with_peers=true
+profile=loopback
+sync_ms=
+round_trip_ms=
 arguments=()
-for argument in "$@"; do
-    if [ "$argument" = --no-peers ]; then with_peers=false; else arguments+=("$argument"); fi
+while [ $# -gt 0 ]; do
+    case $1 in
+    --no-peers) with_peers=false ;;
+    --profile=* | --sync-ms=* | --round-trip-ms=*)
+        set -- "${1%%=*}" "${1#*=}" "${@:2}"
+        continue
+        ;;
+    --profile) profile=${2:?--profile needs a value} && shift ;;
+    --sync-ms) sync_ms=${2:?--sync-ms needs a value} && shift ;;
+    --round-trip-ms) round_trip_ms=${2:?--round-trip-ms needs a value} && shift ;;
+    *) arguments+=("$1") ;;
+    esac
+    shift
 done
+
+launcher=()
+if [ "$profile" = cloud ]; then
+    # A missing requirement is reported before the long builds.
+    "$root/scripts/cloud-profile.sh" --check
+    launcher=("$root/scripts/cloud-profile.sh" "${sync_ms:-2}" "${round_trip_ms:-1}")
+elif [ "$profile" != loopback ]; then
+    say "the profiles are loopback and cloud, not $profile"
+    exit 2
+elif [ -n "$sync_ms$round_trip_ms" ]; then
+    say "--sync-ms and --round-trip-ms need --profile cloud"
+    exit 2
+fi
+
 if "$with_peers"; then
     install_peers
     arguments+=(--nats "$peers/nats-server-$nats" --kafka "$peers/kafka-$kafka")
@@ -50,5 +79,8 @@ if [ -z "${PUBSUB_PROGRAM:-}" ]; then
     say "building Pubsub as it is released: about ten minutes the first time"
     "$root/scripts/image.sh" >/dev/null
 fi
-cargo build --manifest-path "$root/Cargo.toml" --release -p pubsub-bench
-exec "$target/release/pubsub-bench-peers" --pubsub "$program" "${arguments[@]}"
+generator=${PUBSUB_BENCH_PROGRAM:-$target/release/pubsub-bench-peers}
+if [ -z "${PUBSUB_BENCH_PROGRAM:-}" ]; then
+    cargo build --manifest-path "$root/Cargo.toml" --release -p pubsub-bench
+fi
+exec "${launcher[@]}" "$generator" --pubsub "$program" --profile "$profile" "${arguments[@]}"
