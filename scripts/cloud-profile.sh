@@ -25,11 +25,13 @@ build_injector() {
     mv "$injector.$$" "$injector"
 }
 
+# Packets are held on arrival. On departure they would still count against the sender's socket, so TCP would take the delay for a
+# full network card, and would hold back further data.
 # Some kernels support only one of the two back ends of iptables.
 queue_all_packets() {
     local program errors=
     for program in iptables iptables-legacy; do
-        if errors+=$("$program" --append OUTPUT --out-interface lo --jump NFQUEUE 2>&1)$'\n'; then return; fi
+        if errors+=$("$program" --append INPUT --in-interface lo --jump NFQUEUE 2>&1)$'\n'; then return; fi
     done
     fail "cannot add an NFQUEUE rule, for which the kernel needs CONFIG_NETFILTER_XT_TARGET_NFQUEUE:"$'\n'"$errors"
 }
