@@ -62,6 +62,9 @@ if [ "$profile" = cloud ]; then
     # A missing requirement is reported before the long builds.
     "$root/scripts/cloud-profile.sh" --check
     launcher=("$root/scripts/cloud-profile.sh" "${sync_ms:-2}" "${round_trip_ms:-1}")
+    # Pubsub's default timeouts are for a LAN. With round trips of 200 ms, its brokers would not become ready.
+    scale=$(awk -v ms="${round_trip_ms:-1}" 'BEGIN { print 1 + int(ms / 50) }')
+    export PUBSUB_TIMEOUT_SCALE=${PUBSUB_TIMEOUT_SCALE:-$scale}
 elif [ "$profile" != loopback ]; then
     say "the profiles are loopback and cloud, not $profile"
     exit 2
