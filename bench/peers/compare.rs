@@ -7,7 +7,7 @@
 
 use super::baseline::Baseline;
 use super::figures::{Figures, Outcome};
-use super::load::{Load, Protocol, Shape, Via, Work};
+use super::load::{Load, Shape, Work};
 use super::mixed::Bulk;
 use super::plot::Plot;
 use super::ratios::{self, Profile, Report};
@@ -93,10 +93,12 @@ const WARM_UP_RUN: Duration = Duration::from_secs(2);
 /// so it takes longer for JIT compilation to have a measurable effect.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
-/// The number of small requests that a new Kafka cluster gets before any load. The JVM optimizes a
-/// method after about 15,000 calls. A load with few requests a second would not get there, and its
-/// speed would look stable long before.
-const COMPILING_REQUESTS: u64 = 40_000;
+/// The warm-up also continues while the JIT compilers of the three JVMs use more than this many
+/// cores. With few requests a second, they work for minutes, and the speed rises so slowly that it
+/// looks stable.
+const COMPILER_CORES_MAX: f64 = 0.15;
+/// The JVM's compiler threads have this in their names.
+const COMPILER_THREAD: &str = "CompilerThre";
 /// If the topics of a load together hold more payload than this, they are replaced with empty ones
 /// before the next round. This bounds the disk space that the benchmark uses.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
@@ -391,22 +393,21 @@ impl Benchmark<'_> {
             .iter()
             .filter(|it| load.protocol(system.kind, **it).is_some())
         {
-            let is_new = self.kafka.is_none();
             let cluster = self.cluster(&system)?;
-            if is_new {
-                compile_kafka(&system, &cluster, limit).await?;
-            }
-
+            let mut compiler_cores = Vec::new();
             let mut speeds = Vec::new();
             let mut spent = Duration::ZERO;
-            let warming = |speeds: &[f64], spent| !is_stable(speeds) && spent < limit;
-            while warming(&speeds, spent) {
+            let warming =
+                |speeds: &[f64], cores: &[f64], spent| !is_warm(speeds, cores) && spent < limit;
+            while warming(&speeds, &compiler_cores, spent) {
                 let mut target = prepare(&system, &cluster, &load, partitions)
                     .await?
                     .context("no target")?;
-                while warming(&speeds, spent) && !self.is_full(std::slice::from_ref(&target), &load)
+                while warming(&speeds, &compiler_cores, spent)
+                    && !self.is_full(std::slice::from_ref(&target), &load)
                 {
                     let begun = Instant::now();
+                    let earlier = Threads::read(&cluster.pids()?);
                     let outcome = self
                         .measure(&mut target, &load, run.min(limit))
                         .await?
@@ -418,17 +419,20 @@ impl Benchmark<'_> {
                     } else {
                         outcome.rate
                     });
+                    let compiling =
+                        Threads::read(&cluster.pids()?).total_since(&earlier, COMPILER_THREAD);
+                    compiler_cores.push(compiling.div_duration_f64(begun.elapsed()));
                     spent += begun.elapsed();
                 }
                 self.remove(target, &load).await?;
             }
-            let state = if is_stable(&speeds) {
+            let state = if is_warm(&speeds, &compiler_cores) {
                 "stable"
             } else {
                 "NOT STABLE"
             };
             eprintln!(
-                "{}, partitions: {partitions}: Kafka is {state} after {spent:.0?}: {speeds:.0?}",
+                "{}, partitions: {partitions}: Kafka is {state} after {spent:.0?}: {speeds:.0?}, with compilers on {compiler_cores:.2?} cores",
                 load.name
             );
         }
@@ -513,41 +517,6 @@ impl Benchmark<'_> {
     }
 }
 
-/// Sends [`COMPILING_REQUESTS`] to a new Kafka cluster, or as many as fit into `limit`.
-async fn compile_kafka(
-    system: &System,
-    cluster: &Rc<Cluster>,
-    limit: Duration,
-) -> anyhow::Result<()> {
-    // With three partitions, each broker runs the code of both a leader and a follower. Each
-    // connection has one record in flight, so the records count the requests.
-    let target = Target::create(
-        system,
-        cluster.clone(),
-        Protocol::Kafka,
-        3,
-        Via::Leader,
-        &[],
-    )
-    .await?;
-    let started = Instant::now();
-    let mut requests = 0;
-    let mut rates = Vec::new();
-    while requests < COMPILING_REQUESTS && started.elapsed() < limit {
-        let run = drive::run(&target, Shape::Spread(3), 100, WARM_UP_RUN);
-        let outcome = tokio::time::timeout(OVERRUN_MAX, run)
-            .await
-            .context("timed out")??;
-        requests += outcome.records;
-        rates.push(outcome.rate);
-    }
-    eprintln!(
-        "Kafka served {requests} small requests in {:.0?}: {rates:.0?}",
-        started.elapsed()
-    );
-    target.remove().await
-}
-
 /// Creates the topic for a load and publishes its backlog, if any. Returns `None` if the load does
 /// not apply to the system.
 async fn prepare(
@@ -583,6 +552,11 @@ fn order(systems: &[&str], round: u32) -> Vec<usize> {
     order
 }
 
+fn is_warm(speeds: &[f64], compiler_cores: &[f64]) -> bool {
+    let mut recent = compiler_cores.iter().rev().take(STABLE_RUNS);
+    is_stable(speeds) && recent.all(|cores| *cores <= COMPILER_CORES_MAX)
+}
+
 /// Returns whether the measured speed has stopped rising. The best recent run is compared with the
 /// best earlier run. The best runs are the most reliable, because noise on a shared machine can
 /// only slow a run down.
@@ -602,6 +576,12 @@ mod tests {
         assert_eq!(order(&systems, 1), [0, 1, 2, 3, 4]);
         assert_eq!(order(&systems, 2), [1, 0, 2, 4, 3]);
         assert_eq!(order(&[OURS, "Kafka"], 2), [0, 1]);
+    }
+
+    #[test]
+    fn a_stable_rate_is_not_warm_while_the_compilers_are_busy() {
+        assert!(!is_warm(&[100.0; 5], &[0.9, 0.1, 0.6, 0.1, 0.1]));
+        assert!(is_warm(&[100.0; 5], &[0.9, 0.1, 0.1, 0.1, 0.1]));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
 /// The name and the CPU time in nanoseconds of each thread, by thread id.
 #[derive(Debug, Default)]
@@ -29,13 +30,25 @@ impl Threads {
     /// has used since `earlier`.
     pub(crate) fn busiest_since(&self, earlier: &Self, bytes: u64) -> BTreeMap<String, f64> {
         let mut busiest = BTreeMap::new();
-        for (id, (name, ns)) in &self.0 {
-            let earlier_ns = earlier.0.get(id).map_or(0, |(_, ns)| *ns);
-            let per_byte = ns.saturating_sub(earlier_ns) as f64 / bytes.max(1) as f64;
+        for (name, ns) in self.since(earlier) {
+            let per_byte = ns as f64 / bytes.max(1) as f64;
             let most: &mut f64 = busiest.entry(name.clone()).or_default();
             *most = most.max(per_byte);
         }
         busiest
+    }
+
+    /// Returns the CPU time since `earlier` of all threads that have `part` in their name.
+    pub(crate) fn total_since(&self, earlier: &Self, part: &str) -> Duration {
+        let matching = self.since(earlier).filter(|(name, _)| name.contains(part));
+        Duration::from_nanos(matching.map(|(_, ns)| ns).sum())
+    }
+
+    fn since(&self, earlier: &Self) -> impl Iterator<Item = (&String, u64)> {
+        self.0.iter().map(move |(id, (name, ns))| {
+            let earlier_ns = earlier.0.get(id).map_or(0, |(_, ns)| *ns);
+            (name, ns.saturating_sub(earlier_ns))
+        })
     }
 }
 
