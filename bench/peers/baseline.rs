@@ -28,6 +28,9 @@ const PAGE_BYTES: usize = 4_096;
 const MESSAGE_BYTES: usize = 100;
 /// Enough connections that CPU time limits their round trips, not a delay of 1 ms.
 const CONNECTIONS: usize = 256;
+/// Connections are opened in groups that fit the listener's backlog. Beyond it, the kernel may
+/// forget a connection that the client considers open, and `accept` would wait forever.
+const CONNECTING_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Baseline {
@@ -153,17 +156,15 @@ async fn round_trip_ms(listener: &TcpListener) -> anyhow::Result<f64> {
 }
 
 async fn round_trips_per_second(listener: &TcpListener, run: Duration) -> anyhow::Result<f64> {
-    // Connecting one by one would take a round trip each.
     let address = listener.local_addr()?.to_string();
+    let mut clients = Vec::new();
     let mut connections = Vec::new();
-    let clients = try_join_all((0..CONNECTIONS).map(|_| socket::connect(&address)));
-    let servers = async {
-        while connections.len() < CONNECTIONS {
+    while clients.len() < CONNECTIONS {
+        clients.extend(try_join_all((0..CONNECTING_MAX).map(|_| socket::connect(&address))).await?);
+        while connections.len() < clients.len() {
             connections.push(listener.accept().await?.0);
         }
-        Ok(())
-    };
-    let (clients, ()) = try_join(clients, servers).await?;
+    }
 
     let started = Instant::now();
     let echo = async |mut server: TcpStream| {
