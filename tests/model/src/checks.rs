@@ -4,6 +4,7 @@
 use crate::bully::Bully;
 use crate::election::{Election, Rule};
 use crate::explore::{Outcome, every_state, walks};
+use crate::pipeline::{self, Pipeline};
 use crate::replication::{self, Replication};
 use std::time::Instant;
 
@@ -24,6 +25,7 @@ enum Search {
     Bully,
     Election(Election, Way),
     Replication(Replication, Way),
+    Pipeline(Pipeline),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +74,7 @@ impl Check {
             Search::Election(model, Way::Walks(steps)) => walks(model, *steps, DEPTH),
             Search::Replication(model, Way::EveryState) => every_state(model.clone(), threads),
             Search::Replication(model, Way::Walks(steps)) => walks(model, *steps, DEPTH),
+            Search::Pipeline(model) => every_state(model.clone(), threads),
         }
     }
 
@@ -97,6 +100,10 @@ impl Check {
                     ""
                 }
             }
+            Search::Pipeline(model) => format!(
+                "window {}, records {}, crashes {}",
+                model.window, model.records, model.crashes
+            ),
         }
     }
 
@@ -426,12 +433,59 @@ fn replication_checks() -> Vec<Check> {
     ]
 }
 
+fn pipeline_checks() -> Vec<Check> {
+    use pipeline::Rule;
+    let small = |rule| Pipeline {
+        rule,
+        window: 2,
+        records: 2,
+        crashes: 1,
+    };
+    let large = Pipeline {
+        window: 3,
+        records: 3,
+        crashes: 0,
+        ..small(Rule::Correct)
+    };
+    let holds = |name, model| Check::new(name, Expect::HoldsAndCommits, Search::Pipeline(model));
+    let refuted = |name, model| Check::new(name, Expect::Refuted, Search::Pipeline(model)).quick();
+    vec![
+        holds("pipeline", large),
+        holds("pipeline-small", small(Rule::Correct)).quick(),
+        holds("pipeline-stale-counts", small(Rule::StaleOutcomeCounts)),
+        holds("pipeline-unmatched", small(Rule::PipelineUnmatched)),
+        holds("pipeline-sent-end-kept", small(Rule::SentEndKept)),
+        refuted(
+            "pipeline-stale-does-not-wake",
+            small(Rule::StaleOutcomeDoesNotWake),
+        ),
+        refuted(
+            "pipeline-diverged-trusted",
+            small(Rule::PipelinedDivergedTrusted),
+        ),
+        refuted(
+            "pipeline-sent-counts-as-matched",
+            small(Rule::SentCountsAsMatched),
+        ),
+        refuted("pipeline-acknowledge-own-end", small(Rule::AckOwnLogEnd)),
+        refuted(
+            "pipeline-acknowledge-before-sync",
+            small(Rule::AckBeforeSync),
+        ),
+        refuted(
+            "pipeline-acknowledge-held-before-sync",
+            small(Rule::AckHeldBeforeSync),
+        ),
+    ]
+}
+
 /// Returns every check.
 pub fn all() -> Vec<Check> {
     let mut all = vec![Check::new("bully-highest-version", Expect::Refuted, Search::Bully).quick()];
     all.extend(election_holds());
     all.extend(election_refuted());
     all.extend(replication_checks());
+    all.extend(pipeline_checks());
     all
 }
 
