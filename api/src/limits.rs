@@ -132,8 +132,13 @@ pub const INBOX_MAX: usize = 4_096;
 /// Maximum size of one replication request between two brokers, in bytes. A batch that exceeds this
 /// limit by itself is still sent.
 pub const REPLICATE_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of the recent batches that each partition keeps in memory, in bytes. These batches
-/// serve followers and consumers that read near the end of the log.
+/// A leader sends no further replication request to a broker while this many bytes of records are
+/// in flight to it.
+pub const WINDOW_BYTES: usize = 8 << 20;
+/// Maximum number of replication requests that are in flight from one broker to another.
+pub const WINDOW_REQUESTS_MAX: usize = 32;
+/// Maximum size of the recent batches that a leader keeps in memory for one partition's followers,
+/// in bytes. Batches that are not committed yet may exceed it.
 pub const TAIL_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the recent batches in memory across all partitions of a broker, in bytes. Above
 /// it, followers are served from disk.

@@ -29,6 +29,7 @@ mod outcome;
 mod producers;
 mod receipts;
 mod replica;
+mod replies;
 mod retention;
 mod roles;
 mod rounds;
@@ -41,6 +42,7 @@ mod throttle;
 mod timers;
 mod transactions;
 mod turns;
+mod window;
 mod writes;
 
 use crate::Mono;
@@ -64,6 +66,7 @@ pub use step::{Action, Input};
 pub use summary::Verified;
 use timers::Timer;
 pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
+pub use writes::Unfinished;
 
 /// The initial backoff before a request to an unresponsive broker is retried, in milliseconds. It
 /// doubles up to `BACKOFF_MS_MAX`.
@@ -138,6 +141,11 @@ pub struct WriteId(pub u64);
 /// request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
+
+/// Identifies an [`Action::Push`], and is returned in the [`Input::Reply`] with its outcome. It
+/// increases by one with each request to any broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PushId(pub u64);
 
 /// A change to one replica on disk. It is applied in one transaction, in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -418,7 +426,7 @@ impl Replicas {
             Input::Flush { now_ms } => self.flush(now_ms),
             Input::Written { id } => self.handle_written(id),
             Input::Request { id, from, request } => self.receive(id, from, &request),
-            Input::Reply { from, reply } => self.handle_reply(from, reply),
+            Input::Reply { id, from, reply } => self.handle_reply(id, from, reply),
             Input::Loaded {
                 to,
                 partition,

@@ -329,12 +329,12 @@ impl ControlTask {
         work: impl FnOnce(&mut MetaStore) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
         let meta = self.parts.meta.clone();
-        self.writes.start();
+        let number = self.writes.start();
         let done = tokio::task::spawn_blocking(move || {
             work(&mut meta.lock().expect("a panic ends the task"))
         })
         .await;
-        self.writes.finish();
+        self.writes.finish(number);
         Ok(done?)
     }
 

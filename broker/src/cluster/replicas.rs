@@ -20,16 +20,16 @@ use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Input as ControlInput, Ticket};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::limits::{INBOX_MAX, INFLIGHT_BYTES_MAX};
+use pubsub_core::limits::{INBOX_MAX, INFLIGHT_BYTES_MAX, WINDOW_REQUESTS_MAX};
 use pubsub_core::partition::{
-    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, ReplicaWrite, Replicas,
-    RequestId, WriteId,
+    Acks, Action, AppendError, Appended, Input, ProducerBatch, PushId, ReplicaView, ReplicaWrite,
+    Replicas, RequestId, WriteId,
 };
 use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest};
 use pubsub_core::record::Batch;
 use pusher::Pusher;
 use signals::Signals;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -325,21 +325,19 @@ pub(crate) struct ReplicasTask {
     to_self: mpsc::Sender<ToReplicas>,
     views: Views,
     signals: Signals,
-    /// The newest write that the store has synced.
-    written: watch::Receiver<Option<WriteId>>,
-    written_tx: watch::Sender<Option<WriteId>>,
-    /// The oldest write whose completion the state machine has not seen yet.
-    next_written: u64,
+    /// The writes that the store has synced. The store's queue bounds their number.
+    written: mpsc::UnboundedReceiver<WriteId>,
+    written_tx: mpsc::UnboundedSender<WriteId>,
+    /// The writes whose completion the state machine has not seen yet.
+    unsynced: BTreeSet<WriteId>,
     publishers: HashMap<Ticket, Publisher>,
-    /// The newest write that was passed to the store.
-    issued: Option<WriteId>,
     /// The permits of `acks=none` appends that are acknowledged but not yet on disk, each with the
     /// id of the write that it waits for. Until that write completes, the permit counts the
     /// append's bytes as in flight.
     unwritten: VecDeque<(WriteId, OwnedSemaphorePermit)>,
     requests: HashMap<RequestId, oneshot::Sender<ReplicateReply>>,
     confirms: HashMap<Ticket, oneshot::Sender<bool>>,
-    links: BTreeMap<BrokerId, mpsc::Sender<ReplicateRequest>>,
+    links: BTreeMap<BrokerId, mpsc::Sender<(PushId, ReplicateRequest)>>,
     next_ticket: u64,
     sweep_at: Instant,
     /// The highest ticket (request number) that had been issued when `sweep` last ran. Requests
@@ -359,7 +357,7 @@ pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let queued = to_self.try_send(ToReplicas::Input(Box::new(storage)));
     assert!(queued.is_ok(), "a new inbox has space");
 
-    let (written_tx, written) = watch::channel(None);
+    let (written_tx, written) = mpsc::unbounded_channel();
     let views = Views::default();
     let bytes = Arc::new(Semaphore::new(INFLIGHT_BYTES_MAX));
 
@@ -379,9 +377,8 @@ pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
         signals: handle.signals.clone(),
         written,
         written_tx,
-        next_written: 0,
+        unsynced: BTreeSet::new(),
         publishers: HashMap::new(),
-        issued: None,
         unwritten: VecDeque::new(),
         requests: HashMap::new(),
         confirms: HashMap::new(),
@@ -412,10 +409,7 @@ impl ReplicasTask {
                         self.step(Input::Image(image)).await?;
                     }
                 }
-                changed = self.written.changed() => {
-                    anyhow::ensure!(changed.is_ok(), "the store's writer ended");
-                    self.handle_written().await?;
-                }
+                Some(id) = self.written.recv() => self.handle_written(id).await?,
                 _ = self.inbox.recv_many(&mut arrived, 1_024) => {
                     self.handle_messages(&mut arrived).await?;
                 }
@@ -462,18 +456,13 @@ impl ReplicasTask {
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
 
-    /// Handles completed writes. Writes complete in order, so all writes up to the newest reported
-    /// id are complete.
-    async fn handle_written(&mut self) -> anyhow::Result<()> {
-        let newest = *self.written.borrow_and_update();
-        while newest.is_some_and(|id| id.0 >= self.next_written) {
-            let id = WriteId(self.next_written);
-            self.next_written += 1;
-            self.step(Input::Written { id }).await?;
-        }
+    async fn handle_written(&mut self, id: WriteId) -> anyhow::Result<()> {
+        self.unsynced.remove(&id);
+        self.step(Input::Written { id }).await?;
 
-        while let Some((id, _)) = self.unwritten.front()
-            && id.0 < self.next_written
+        let oldest = self.unsynced.first().copied();
+        while let Some((awaited, _)) = self.unwritten.front()
+            && oldest.is_none_or(|oldest| oldest > *awaited)
         {
             self.unwritten.pop_front();
         }
@@ -576,7 +565,7 @@ impl ReplicasTask {
     async fn perform(&mut self, action: Action) -> anyhow::Result<()> {
         match action {
             Action::Write { id, writes } => self.write(id, writes).await?,
-            Action::Push { to, request } => self.push(to, request),
+            Action::Push { id, to, request } => self.push(id, to, request),
             Action::Load {
                 to,
                 partition,
@@ -628,15 +617,16 @@ impl ReplicasTask {
     async fn write(&mut self, id: WriteId, writes: Vec<ReplicaWrite>) -> anyhow::Result<()> {
         let written = self.written_tx.clone();
         let counts = self.signals.writes.clone();
-        counts.start();
+        let number = counts.start();
         let on_synced = move |id| {
-            counts.finish();
-            written.send_replace(Some(id));
+            counts.finish(number);
+            // Sending fails only if the replica task has exited.
+            let _ = written.send(id);
         };
 
         let queued = self.parts.store.write(id, writes, on_synced).await;
         queued.context(DependencyEnded("the store's writer"))?;
-        self.issued = Some(id);
+        self.unsynced.insert(id);
         Ok(())
     }
 
@@ -651,18 +641,16 @@ impl ReplicasTask {
         // With `acks=none`, the response is sent before the records are written to disk. Keep the
         // permit until the write completes, so that the records still count toward the limit on
         // bytes in flight.
-        if let Some(newest) = self.issued
-            && newest.0 >= self.next_written
-        {
-            self.unwritten.push_back((newest, permit));
+        if let Some(newest) = self.unsynced.last() {
+            self.unwritten.push_back((*newest, permit));
         }
     }
 
     /// Passes a replication request to the task that sends requests to the follower `to`. The first
     /// request for a follower starts that task.
-    fn push(&mut self, to: BrokerId, request: ReplicateRequest) {
+    fn push(&mut self, id: PushId, to: BrokerId, request: ReplicateRequest) {
         let link = self.links.entry(to).or_insert_with(|| {
-            let (link, requests) = mpsc::channel(1);
+            let (link, requests) = mpsc::channel(WINDOW_REQUESTS_MAX);
             let pusher = Pusher {
                 to,
                 links: self.parts.links.clone(),
@@ -674,12 +662,9 @@ impl ReplicasTask {
             link
         });
 
-        if link.try_send(request).is_err() {
-            debug_assert!(
-                false,
-                "the machine keeps one push outstanding for each broker"
-            );
-            tracing::error!(peer = %to, "a push was dropped because another one is outstanding");
+        if link.try_send((id, request)).is_err() {
+            debug_assert!(false, "the machine keeps within the window");
+            tracing::error!(peer = %to, "a push was dropped because too many are outstanding");
         }
     }
 

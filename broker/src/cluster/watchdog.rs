@@ -1,22 +1,34 @@
 //! Detects stalled writes from outside the thread that waits for them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Counts how many disk writes one writer has started and finished. Clones share the counts.
+/// Tracks the disk writes that one writer has started but not finished. Clones share that state.
 #[derive(Clone, Default)]
-pub(crate) struct WriteCounts {
-    started: Arc<AtomicU64>,
-    finished: Arc<AtomicU64>,
+pub(crate) struct WriteCounts(Arc<Mutex<Counts>>);
+
+#[derive(Default)]
+struct Counts {
+    started: u64,
+    unfinished: BTreeSet<u64>,
 }
 
 impl WriteCounts {
-    pub(crate) fn start(&self) {
-        self.started.fetch_add(1, Ordering::Relaxed);
+    /// Returns the number of the write, to be passed to `finish`.
+    pub(crate) fn start(&self) -> u64 {
+        let mut counts = self.lock();
+        let number = counts.started;
+        counts.started += 1;
+        counts.unfinished.insert(number);
+        number
     }
 
-    pub(crate) fn finish(&self) {
-        self.finished.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn finish(&self, number: u64) {
+        self.lock().unfinished.remove(&number);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().expect("no holder of this lock panics")
     }
 }
 
@@ -43,8 +55,7 @@ impl Watchdog {
     /// Checks the writer's progress. Returns the number of consecutive checks that found the writer
     /// stuck on the same write. Returns 0 if the writer is idle or has made progress.
     pub(crate) fn check(&mut self) -> u64 {
-        let finished = self.counts.finished.load(Ordering::Relaxed);
-        let awaited = (self.counts.started.load(Ordering::Relaxed) > finished).then_some(finished);
+        let awaited = self.counts.lock().unfinished.first().copied();
         self.checks = if awaited.is_some() && awaited == self.awaited {
             self.checks + 1
         } else {
@@ -65,14 +76,17 @@ mod tests {
         let mut watchdog = Watchdog::new(counts.clone());
         assert_eq!([watchdog.check(), watchdog.check()], [0, 0]);
 
-        counts.start();
+        let first = counts.start();
         counts.start();
         assert_eq!(
             [watchdog.check(), watchdog.check(), watchdog.check()],
             [0, 1, 2]
         );
 
-        counts.finish();
+        counts.finish(first);
         assert_eq!([watchdog.check(), watchdog.check()], [0, 1]);
+
+        counts.finish(counts.start());
+        assert_eq!(watchdog.check(), 2, "a later write does not hide the stall");
     }
 }

@@ -146,6 +146,25 @@ impl Links {
         }
     }
 
+    /// Like [`Links::ask`], but queues the request before it returns, so that requests are sent in
+    /// the order of the calls. The caller must apply a timeout.
+    pub(crate) fn enqueue(
+        &self,
+        to: BrokerId,
+        kind: Kind,
+        parts: [Bytes; 2],
+    ) -> impl Future<Output = Result<Bytes, LinkError>> + use<> {
+        let (reply, response) = oneshot::channel();
+        let is_queued = self.link(to).try_send(Asked { kind, parts, reply }).is_ok();
+
+        async move {
+            if !is_queued {
+                return Err(LinkError::NotSent);
+            }
+            response.await.unwrap_or(Err(LinkError::NoAnswer))
+        }
+    }
+
     /// Closes the link to an unresponsive broker. The next request opens a new one.
     pub(crate) fn hang_up(&self, to: BrokerId) {
         self.0
@@ -375,7 +394,7 @@ async fn converse(
                     return;
                 }
                 // Yield so that more requests can be queued and sent in the same write. Yielding
-                // would not help replication, which has only one request in flight at a time.
+                // would not help replication, whose requests are already combined.
                 if arrived[0].kind != Kind::Replicate {
                     tokio::task::yield_now().await;
                 }

@@ -10,7 +10,7 @@ use crate::backup::OFFSET_END;
 use crate::control::Ticket;
 use crate::dedup::KeyHash;
 use crate::ids::{LeaderEpoch, Offset, TopicPartition};
-use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, GATHER_BYTES_MAX, TAILS_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, GATHER_BYTES_MAX};
 use crate::record::{Batch, BatchBuilder, HEADER_BYTES};
 use std::collections::BTreeSet;
 
@@ -268,6 +268,7 @@ impl Replicas {
         let original_epoch = log.epochs.epoch_at(original.base_offset);
         let waiting = Waiting {
             end: original.base_offset + u64::from(append.batch.count()),
+            since: self.now,
             ticket: append.ticket,
             appended: Appended {
                 base_offset: original.base_offset,
@@ -308,10 +309,10 @@ impl Replicas {
     /// Returns whether a partition's new publishes should be held back instead of being appended
     /// now.
     ///
-    /// They are held back while the previous batch is not synced, or is still in flight to an
-    /// in-sync follower. A new batch could not be sent during that time anyway. Holding the
-    /// publishes back merges them into one larger batch, which needs only one commit on each
-    /// replica.
+    /// Holding publishes back merges them into one larger batch, which needs only one commit on
+    /// each replica. If commits overlap, publishes are held only while the link to an in-sync
+    /// follower is full. Otherwise they are held until all in-sync replicas have synced the
+    /// previous batch.
     fn is_busy(&self, partition: TopicPartition) -> bool {
         let Some(replica) = self.replicas.get(&partition) else {
             return false;
@@ -326,13 +327,13 @@ impl Replicas {
             return false;
         }
 
+        let mut links = leading.isr.iter().filter_map(|id| self.links.get(id));
+        if self.rounds.overlaps() {
+            return links.any(|link| !link.is_open() && !link.window.is_empty());
+        }
+
         let is_syncing = replica.log.synced_end < replica.log.end;
-        let has_batch_in_flight = |id| {
-            self.links
-                .get(id)
-                .is_some_and(|link| link.carries(partition))
-        };
-        is_syncing || leading.isr.iter().any(has_batch_in_flight)
+        is_syncing || links.any(|link| link.window.has_batches(partition))
     }
 
     /// Merges the appends in `group` into one batch, and appends that batch to the log. Queues each
@@ -378,14 +379,11 @@ impl Replicas {
         }
 
         // Keep the batch in the partition's in-memory buffer (its tail), from which it is sent to
-        // the followers. If the buffers of all partitions exceed their total limit, clear this
-        // partition's buffer. Its followers are then served from disk.
+        // the followers. Batches that do not fit are read from disk instead.
         if !leading.followers.is_empty() {
             let other_tails_bytes = self.tail_bytes - leading.tail.bytes();
             leading.tail.push(batch);
-            if other_tails_bytes + leading.tail.bytes() > TAILS_BYTES_MAX {
-                leading.tail.clear();
-            }
+            leading.tail.evict(log.high_watermark, other_tails_bytes);
             self.tail_bytes = other_tails_bytes + leading.tail.bytes();
         }
 
@@ -394,6 +392,7 @@ impl Replicas {
             let end = base_offset + u64::from(append.batch.count());
             let waiting = Waiting {
                 end,
+                since: self.now,
                 ticket: append.ticket,
                 appended: Appended {
                     base_offset,

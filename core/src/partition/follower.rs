@@ -3,7 +3,7 @@
 
 use super::log::Log;
 use super::replica::{Completeness, Duty};
-use super::{Action, Replicas, RequestId, WriteId};
+use super::{Action, Replicas, RequestId};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
 use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
@@ -25,7 +25,7 @@ impl Replicas {
     pub(super) fn receive(&mut self, id: RequestId, from: BrokerId, request: &ReplicateRequest) {
         let is_current = self.is_current(from, request);
 
-        let mut awaited_write: Option<WriteId> = None;
+        let mut awaited = Vec::new();
         let mut outcomes = Vec::with_capacity(request.items.len());
         for item in &request.items {
             let outcome = if is_current {
@@ -38,8 +38,9 @@ impl Replicas {
             // may acknowledge records from an earlier request that are not synced yet.
             if matches!(outcome, ReplicateOutcome::Matched { .. })
                 && let Some(replica) = self.replicas.get(&item.partition)
+                && let Some(write) = replica.log.waits_for()
             {
-                awaited_write = awaited_write.max(replica.log.waits_for());
+                awaited.push((item.partition, write));
             }
             outcomes.push(outcome);
         }
@@ -48,9 +49,10 @@ impl Replicas {
             broker_epoch: self.registered.unwrap_or(BrokerEpoch(0)),
             outcomes,
         };
-        match awaited_write.filter(|write| !self.writes.is_synced(*write)) {
-            Some(write) => self.writes.respond_after(write, id, reply),
-            None => self.out.rest.push(Action::Answer { id, reply }),
+        if awaited.is_empty() {
+            self.out.rest.push(Action::Answer { id, reply });
+        } else {
+            self.writes.respond_after(awaited, id, reply);
         }
     }
 

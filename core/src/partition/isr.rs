@@ -26,6 +26,17 @@ impl Replicas {
         let has_advanced = high_watermark > log.high_watermark;
         log.high_watermark = high_watermark;
 
+        let has_in_sync_followers = leading.isr.len() > 1;
+        let committed = leading.waiting_all.iter();
+        let committed = committed.take_while(|waiting| waiting.end <= high_watermark);
+        if has_in_sync_followers
+            && let Some(newest) = committed
+                .filter(|waiting| !waiting.appended.duplicate)
+                .last()
+        {
+            self.rounds.committed(self.now, self.now - newest.since);
+        }
+
         let waiting_before = leading.waiting_all.len();
         for waiting in leading.take_acknowledged(log) {
             self.out.rest.push(Action::Acked {
@@ -33,7 +44,6 @@ impl Replicas {
                 result: Ok(waiting.appended),
             });
         }
-        let has_in_sync_followers = leading.isr.len() > 1;
         let acknowledged = if has_in_sync_followers {
             waiting_before - leading.waiting_all.len()
         } else {
@@ -44,6 +54,7 @@ impl Replicas {
         if let Some(held) = leading.held_by_all() {
             leading.tail.forget_below(held);
         }
+        leading.tail.evict(high_watermark, other_tails_bytes);
         self.tail_bytes = other_tails_bytes + leading.tail.bytes();
 
         // A batch that is no longer in memory must be read from disk, which is possible only after

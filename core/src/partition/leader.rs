@@ -44,6 +44,8 @@ pub(super) struct Leading {
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) end: Offset,
+    /// When the wait began.
+    pub(super) since: Mono,
     pub(super) ticket: Ticket,
     pub(super) appended: Appended,
 }
@@ -129,9 +131,12 @@ pub(super) struct Progress {
     /// The number of the newest replication request that the follower accepted from this leader, or
     /// 0 for none. Used to confirm leadership.
     pub(super) proved: u64,
-    /// The offset from which the next replication request to this follower starts. It is a batch
-    /// boundary in the leader's log.
+    /// The offset from which the next replication request to this follower starts, unless requests
+    /// for the partition are in flight. It is a batch boundary in the leader's log.
     pub(super) next: Offset,
+    /// While requests for the partition are in flight, the offset at which another request may
+    /// continue them. `None` if the leader must wait for their outcomes.
+    pub(super) sent_end: Option<Offset>,
     pub(super) load: Load,
     /// The leader's log start and high watermark in the last request that the follower
     /// acknowledged. `None` forces a request to be sent even if nothing has changed.
@@ -212,6 +217,7 @@ impl Progress {
             log_start: 0,
             proved: 0,
             next,
+            sent_end: None,
             load: Load::No,
             bounds: None,
             matched_at: None,
@@ -244,11 +250,11 @@ impl Progress {
 
     /// Updates an ISR member's lag timer after a response. If the member has reached the leader's
     /// current log end (`is_caught_up`), the timer stops. If it has reached only the log end as of
-    /// the request (`was_caught_up`), the timer restarts from zero. Otherwise the timer is
-    /// unchanged.
-    pub(super) fn update_lag(&mut self, was_caught_up: bool, is_caught_up: bool, steady: u64) {
+    /// the request (`was_caught_up`), the timer restarts at `since`, the time from which the
+    /// member has been owing a response for the next records. Otherwise the timer is unchanged.
+    pub(super) fn update_lag(&mut self, was_caught_up: bool, is_caught_up: bool, since: u64) {
         if self.lag.is_some() && was_caught_up {
-            self.lag = (!is_caught_up).then_some(Lag::running_since(steady));
+            self.lag = (!is_caught_up).then_some(Lag::running_since(since));
         }
     }
 

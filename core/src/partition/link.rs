@@ -1,20 +1,20 @@
-//! Replication links to the followers' brokers. Each link has at most one request in flight, which
-//! all partitions share.
+//! Replication links to the followers' brokers. All partitions share a link's requests. This
+//! module decides what to send; `replies` handles the outcomes.
 
-use super::leader::{self, Bounds, Lag, Load, Progress};
+use super::leader::{self, Bounds, Load, Progress};
 use super::log::Log;
-use super::replica::{Duty, Replica};
+use super::replica::Replica;
 use super::throttle::Throttle;
-use super::timers::Timer;
 use super::turns::Turns;
-use super::{Action, Replicas};
+use super::window::{Outstanding, Sent, Window};
+use super::writes::LARGE_BYTES;
+use super::{Action, PushId, Replicas};
 use crate::Mono;
-use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
+use crate::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
-use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
+use crate::peer::messages::{ReplicateItem, ReplicateRequest};
 use crate::record::Batch;
-use crate::rules::Weakening;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The link to one broker.
 #[derive(Debug, Default)]
@@ -24,18 +24,17 @@ pub(super) struct Link {
     /// The partitions that may have data to send over this link. Code that creates such data must
     /// add the partition here, because nothing else checks for unsent data.
     pub(super) queue: Turns,
-    /// The partitions whose only update for the follower is a new high watermark. If new records
-    /// are about to be replicated, the update waits and is sent with them. A separate request would
-    /// occupy the link and delay those records.
+    /// The partitions whose only update for the follower is a new high watermark. While the
+    /// link is in use, the update waits and is sent with the next records, which saves a request.
     deferred: BTreeSet<TopicPartition>,
-    outstanding: Option<Outstanding>,
+    pub(super) window: Window,
     /// Nothing is sent on this link before this time. After a failed request it is set to the end
     /// of a backoff, which grows while the broker does not respond.
-    ready_at: Mono,
-    backoff_ms: u64,
+    pub(super) ready_at: Mono,
+    pub(super) backoff_ms: u64,
     /// The time since which all requests on this link have failed. It is measured on the `steady`
     /// clock, which does not advance while this process is paused.
-    failing_since: Option<u64>,
+    pub(super) failing_since: Option<u64>,
     /// Partitions whose batches are being read from disk or are waiting to be sent, each with the
     /// leader epoch in which the read was requested.
     pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
@@ -46,34 +45,6 @@ pub(super) struct Link {
     /// urgent. They also wait while the catch-up throttle has paused reads.
     pub(super) wait_throttled: Turns,
     pub(super) throttle: Throttle,
-}
-
-#[derive(Debug)]
-struct Outstanding {
-    /// The request's sequence number among all replication requests of this broker.
-    number: u64,
-    to_epoch: BrokerEpoch,
-    items: Vec<Sent>,
-    /// The partitions that have batches in this request.
-    carried: BTreeSet<TopicPartition>,
-    /// The bytes of this request that count against the catch-up throttle. The throttle limits how
-    /// fast a lagging follower receives batches from the leader's disk.
-    catch_up_bytes: usize,
-}
-
-/// What the leader remembers about one partition in a replication request, in order to interpret
-/// the follower's response.
-#[derive(Debug, Clone, Copy)]
-struct Sent {
-    partition: TopicPartition,
-    leader_epoch: LeaderEpoch,
-    from: Offset,
-    /// The highest offset that the follower's response can acknowledge in this partition.
-    end: Offset,
-    /// The leader's log end when the request was sent. A follower that acknowledges this offset was
-    /// not lagging at that time.
-    log_end: Offset,
-    bounds: Bounds,
 }
 
 /// The next partition whose data is added to a link's replication request.
@@ -96,15 +67,40 @@ enum Next {
 }
 
 impl Link {
-    /// Returns whether batches of a partition are in flight and not yet acknowledged.
-    pub(super) fn carries(&self, partition: TopicPartition) -> bool {
-        self.outstanding
-            .as_ref()
-            .is_some_and(|outstanding| outstanding.carried.contains(&partition))
+    pub(super) fn is_idle(&self) -> bool {
+        self.window.is_empty() && self.queue.is_empty()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.outstanding.is_none() && self.queue.is_empty()
+    fn is_failing(&self) -> bool {
+        self.backoff_ms > 0
+    }
+
+    /// Returns whether the requests in flight leave space for another. After a failure, the link
+    /// carries one request at a time until the broker responds.
+    pub(super) fn is_open(&self) -> bool {
+        if self.is_failing() {
+            self.window.is_empty()
+        } else {
+            !self.window.is_full()
+        }
+    }
+
+    /// Divides items into one request for the small ones, and one for the large ones. A follower
+    /// responds to a request as a whole, and it stores small items sooner than large ones.
+    fn separate(
+        &self,
+        items: Vec<ReplicateItem>,
+    ) -> impl Iterator<Item = Vec<ReplicateItem>> + use<> {
+        // On a failing link, a response to the small items would hide that the large ones still do
+        // not arrive.
+        let is_slow = |item: &ReplicateItem| {
+            self.is_failing()
+                || batch_bytes(item) >= LARGE_BYTES
+                || self.window.has_large_item(item.partition)
+        };
+
+        let (slow, fast): (Vec<_>, Vec<_>) = items.into_iter().partition(is_slow);
+        [fast, slow].into_iter().filter(|items| !items.is_empty())
     }
 
     /// Records that `bytes` were published to a partition in which this follower's catch-up is
@@ -114,7 +110,7 @@ impl Link {
         // Newly published bytes are normally exempt from the catch-up throttle, but not while the
         // follower is unresponsive. Records published during that time join the follower's backlog,
         // and are throttled with it.
-        if self.backoff_ms == 0 {
+        if !self.is_failing() {
             self.throttle.earn(bytes);
         }
     }
@@ -184,15 +180,16 @@ impl Replicas {
         }
     }
 
-    /// Schedules the postponed high watermark updates for sending. Does nothing if new records are
-    /// about to be replicated, because the updates are then sent with those records.
+    /// Schedules the postponed high watermark updates of the links that have nothing in flight.
+    /// Does nothing if new records are about to be replicated, because the updates are then sent
+    /// with those records.
     pub(super) fn wake_deferred(&mut self) {
         if self.rounds.is_imminent() {
             return;
         }
 
         for (id, link) in &mut self.links {
-            if link.queue_deferred() {
+            if link.window.is_empty() && link.queue_deferred() {
                 self.busy.insert(*id);
             }
         }
@@ -242,8 +239,7 @@ impl Replicas {
         }
     }
 
-    /// Sends a replication request with the pending data to a broker, unless a request to that
-    /// broker is already in flight.
+    /// Sends the pending data to a broker, as far as the link's window allows.
     pub(super) fn send_pending(&mut self, id: BrokerId) {
         let Some(from_epoch) = self.registered else {
             return;
@@ -259,14 +255,17 @@ impl Replicas {
         let Some(mut link) = self.links.remove(&id) else {
             return;
         };
-        if link.outstanding.is_none() && link.ready_at <= self.now {
+        while link.is_open() && link.ready_at <= self.now {
             // If the broker is down, include only one partition in the request. That is enough to
             // detect when the broker is back, regardless of how many partitions have data for it.
-            let is_down = follower.is_fenced() && link.backoff_ms > 0;
+            let is_down = follower.is_fenced() && link.is_failing();
             let items_max = if is_down { 1 } else { usize::MAX };
 
             let items = self.gather_items(id, &mut link, items_max);
-            if !items.is_empty() {
+            if items.is_empty() {
+                break;
+            }
+            for items in link.separate(items) {
                 let request = ReplicateRequest {
                     from_epoch,
                     to_epoch: follower.broker_epoch,
@@ -279,20 +278,36 @@ impl Replicas {
     }
 
     /// Sends a request, and keeps what is needed to interpret its response.
-    fn send_request(&mut self, id: BrokerId, link: &mut Link, request: ReplicateRequest) {
+    fn send_request(&mut self, to: BrokerId, link: &mut Link, request: ReplicateRequest) {
         let items = &request.items;
-        let with_batches = items.iter().filter(|item| !item.batches.is_empty());
+        let sent: Vec<_> = items
+            .iter()
+            .filter_map(|item| self.sent(link, item))
+            .collect();
+        let sizes: BTreeMap<_, _> = items
+            .iter()
+            .map(|item| (item.partition, batch_bytes(item)))
+            .collect();
+
+        // The batches that did not fit may follow in the next request.
+        for unfinished in sent.iter().filter(|sent| sent.end < sent.log_end) {
+            link.queue.insert(unfinished.partition);
+        }
 
         self.pushed += 1;
-        link.outstanding = Some(Outstanding {
-            number: self.pushed,
+        let id = PushId(self.pushed);
+        let catch_up_bytes = self.catch_up_bytes(to, link, items);
+        link.window.insert(Outstanding {
+            id,
             to_epoch: request.to_epoch,
-            items: items.iter().filter_map(|item| self.sent(item)).collect(),
-            carried: with_batches.map(|item| item.partition).collect(),
-            catch_up_bytes: self.catch_up_bytes(id, link, items),
+            sent_at: self.steady,
+            items: sent,
+            bytes: sizes.values().sum(),
+            sizes,
+            catch_up_bytes,
         });
 
-        self.out.pushes.push(Action::Push { to: id, request });
+        self.out.pushes.push(Action::Push { id, to, request });
     }
 
     /// Returns how many bytes of a request count against the limit on a follower's catch-up rate. A
@@ -310,7 +325,7 @@ impl Replicas {
         loaded.filter(is_throttled).map(batch_bytes).sum()
     }
 
-    fn sent(&self, item: &ReplicateItem) -> Option<Sent> {
+    fn sent(&self, link: &Link, item: &ReplicateItem) -> Option<Sent> {
         let log_end = self.replicas.get(&item.partition)?.log.end;
         Some(Sent {
             partition: item.partition,
@@ -322,6 +337,7 @@ impl Replicas {
                 log_start: item.log_start,
                 high_watermark: item.high_watermark,
             },
+            is_pipelined: link.window.contains(item.partition),
         })
     }
 
@@ -342,7 +358,14 @@ impl Replicas {
                 may_load,
             }) = link.pop(self.now)
         {
-            match self.next_item(partition, id, space, items.is_empty()) {
+            let is_first = items.is_empty();
+            let next = if link.window.contains(partition) {
+                self.pipelined_item(partition, id, space, is_first)
+            } else {
+                self.next_item(partition, id, &link.window, space, is_first)
+            };
+
+            match next {
                 Next::Nothing => {}
                 Next::Later => {
                     link.deferred.insert(partition);
@@ -365,6 +388,40 @@ impl Replicas {
         items
     }
 
+    /// Like `next_item`, for a partition that has requests in flight to the follower. Only new
+    /// batches from memory may follow those requests. Everything else waits for their outcomes,
+    /// which queue the partition again.
+    fn pipelined_item(
+        &mut self,
+        partition: TopicPartition,
+        id: BrokerId,
+        space: usize,
+        is_first: bool,
+    ) -> Next {
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return Next::Nothing;
+        };
+        let Some(progress) = leading.followers.get_mut(&id) else {
+            return Next::Nothing;
+        };
+        let Some(from) = progress.sent_end.filter(|end| *end >= log.start) else {
+            return Next::Nothing;
+        };
+        let Some(in_memory) = leading.tail.from(from) else {
+            return Next::Nothing;
+        };
+
+        let attach = |batch: &Batch| self.receipts.attach(self.now, partition, batch);
+        let limit = (!is_first).then(|| space.saturating_sub(REPLICATE_ITEM_BYTES));
+        let batches = take_batches(in_memory.map(attach), limit);
+        let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
+            return Next::NoSpace;
+        };
+
+        progress.sent_end = Some(last.end_offset());
+        Next::Item(item(partition, log, first.base_offset(), batches))
+    }
+
     /// Builds a partition's entry (item) for the next replication request to a follower. `space` is
     /// the number of bytes left in the request. Only the first item of a request may exceed
     /// `space`.
@@ -372,6 +429,7 @@ impl Replicas {
         &mut self,
         partition: TopicPartition,
         id: BrokerId,
+        window: &Window,
         space: usize,
         is_first: bool,
     ) -> Next {
@@ -405,9 +463,8 @@ impl Replicas {
             if known.high_watermark == log.high_watermark {
                 return Next::Nothing;
             }
-            // New records are about to be replicated. Postpone the high watermark update, because a
-            // request of its own would occupy the link and delay those records.
-            if is_first && self.rounds.is_imminent() {
+            // Postpone the high watermark update if another request is likely to follow soon.
+            if is_first && (self.rounds.is_imminent() || !window.is_empty()) {
                 return Next::Later;
             }
         }
@@ -456,229 +513,13 @@ impl Replicas {
         if let Some(first) = batches.first() {
             progress.next = first.base_offset();
         }
+
+        // Further batches may follow this item only if it is known to continue the follower's log.
+        // Batches from disk are kept until they are acknowledged, so nothing follows them either.
+        let may_pipeline = progress.matched == Some(progress.next) && progress.load == Load::No;
+        let end = batches.last().map_or(progress.next, Batch::end_offset);
+        progress.sent_end = may_pipeline.then_some(end);
         Next::Item(item(partition, log, progress.next, batches))
-    }
-
-    /// Handles the outcome of a replication request.
-    pub(super) fn handle_reply(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
-        let checks_broker_epoch = !self.rules.without(Weakening::NoBrokerEpoch);
-        let Some(link) = self.links.get_mut(&from) else {
-            return;
-        };
-        let Some(outstanding) = link.outstanding.take() else {
-            return;
-        };
-        self.busy.insert(from);
-
-        // Ignore a response unless it comes from the broker process that the request was addressed
-        // to, and has one outcome per item. Any other response is treated as a failed request.
-        let matches_request = |reply: &ReplicateReply| {
-            let is_same_process = reply.broker_epoch == outstanding.to_epoch;
-            (is_same_process || !checks_broker_epoch)
-                && reply.outcomes.len() == outstanding.items.len()
-        };
-        let Some(reply) = reply.filter(matches_request) else {
-            self.back_off(from, &outstanding.items);
-            return;
-        };
-        link.backoff_ms = 0;
-        link.failing_since = None;
-
-        let catch_up_bytes = outstanding.catch_up_bytes;
-        if catch_up_bytes > 0
-            && let Some(pause_end) =
-                link.throttle
-                    .charge(catch_up_bytes, self.now, self.published_at)
-        {
-            self.timers.set(pause_end, Timer::Link(from));
-        }
-
-        for (sent, outcome) in outstanding.items.iter().zip(reply.outcomes) {
-            self.learn_outcome(from, &outstanding, *sent, outcome);
-        }
-    }
-
-    /// Handles a replication request that got no response. The request's partitions are queued
-    /// again, even though the request may have arrived, and are sent after a backoff.
-    fn back_off(&mut self, id: BrokerId, items: &[Sent]) {
-        let backoff_ms_min = self.ms(super::BACKOFF_MS);
-        let backoff_ms_max = self.ms(super::BACKOFF_MS_MAX);
-        let Some(link) = self.links.get_mut(&id) else {
-            return;
-        };
-
-        link.backoff_ms = (link.backoff_ms * 2).clamp(backoff_ms_min, backoff_ms_max);
-        link.ready_at = self.now + link.backoff_ms;
-        link.failing_since.get_or_insert(self.steady);
-        self.timers.set(link.ready_at, Timer::Link(id));
-
-        for sent in items {
-            link.queue.insert(sent.partition);
-
-            let replica = self.replicas.get_mut(&sent.partition);
-            let Some((_, leading)) = replica.and_then(Replica::led) else {
-                continue;
-            };
-            let Some(progress) = leading.followers.get_mut(&id) else {
-                continue;
-            };
-            progress.bounds = None;
-
-            // The leader confirms its leadership before some queries, which needs a response from
-            // every ISR member. If a confirmation is waiting for this unresponsive follower, start
-            // the follower's lag timer even if it has all records. The follower then eventually
-            // leaves the ISR, and stops blocking the confirmation.
-            if leading.needs_proof(id)
-                && let Some(progress) = leading.followers.get_mut(&id)
-            {
-                progress.lag.get_or_insert(Lag::running_since(self.steady));
-                self.behind.insert((sent.partition, id));
-            }
-        }
-        self.arm_lag();
-    }
-
-    /// Updates a follower's progress in one partition from its response to a replication request.
-    fn learn_outcome(
-        &mut self,
-        id: BrokerId,
-        request: &Outstanding,
-        sent: Sent,
-        outcome: ReplicateOutcome,
-    ) {
-        let partition = sent.partition;
-        let retry_at = self.now + self.ms(super::RETRY_MS);
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
-            return;
-        };
-        if log.leader_epoch != sent.leader_epoch {
-            return;
-        }
-        let Some(progress) = leading.followers.get_mut(&id) else {
-            return;
-        };
-
-        // Ignore the response if the follower has restarted since the request was sent. The
-        // response describes the log of the old process, and the new process may have a different
-        // log (KIP-903).
-        let is_same_process = progress.registration == Some(request.to_epoch);
-        if !is_same_process && !self.rules.without(Weakening::NoBrokerEpoch) {
-            return;
-        }
-
-        match outcome {
-            ReplicateOutcome::Matched { match_end } => {
-                // Accept the acknowledgement only up to the end of the batches that were sent. The
-                // request did not verify any later records in the follower's log.
-                let verified_end = if self.rules.without(Weakening::AckOwnLogEnd) {
-                    log.end
-                } else {
-                    sent.end
-                };
-                let match_end = match_end.min(verified_end);
-
-                progress.matched = progress.matched.max(Some(match_end));
-                // Record the follower's new log start. The follower adopts the log start from the
-                // request, but not beyond `match_end`. It deletes only records that it knows to be
-                // committed, and its records after `match_end` have not been compared with the
-                // leader's.
-                progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
-                progress.next = match_end;
-                progress.matched_at = Some(self.now);
-                progress.proved = request.number;
-                progress.bounds = Some(sent.bounds);
-
-                let was_caught_up = match_end >= sent.log_end;
-                let is_caught_up = match_end >= log.end;
-                progress.update_lag(was_caught_up, is_caught_up, self.steady);
-
-                let is_load_used_up = progress.drop_loaded();
-                if progress.lag.is_none() {
-                    self.behind.remove(&(partition, id));
-                }
-                if is_load_used_up {
-                    self.release_load(partition, id, &Load::Ready(VecDeque::new()));
-                }
-
-                // The follower's progress may allow the high watermark to advance. Mark the
-                // partition so that this is checked at the end of the step.
-                self.changed_views.insert(partition);
-                self.touched.insert(partition);
-                self.wake(partition, id);
-            }
-            ReplicateOutcome::Diverged { epoch, end_offset } => {
-                let next = leader::agreement(log, epoch, end_offset);
-
-                // An in-sync follower must have synced all records below the high watermark. If its
-                // log diverges below that offset, it has lost committed records.
-                let has_lost_records = next < log.high_watermark && leading.isr.contains(&id);
-                if has_lost_records && !progress.has_lost_records {
-                    progress.has_lost_records = true;
-                    self.out.rest.push(Action::RecordsLost {
-                        broker: id,
-                        partition,
-                        offsets: next..log.high_watermark,
-                    });
-                }
-
-                // Send the next request immediately only if it starts at a lower offset than the
-                // last request. Otherwise wait before retrying, because the same request and
-                // response could repeat in a tight loop.
-                let hold_until = if next < sent.from { 0 } else { retry_at };
-                self.start_over(partition, id, next, hold_until);
-            }
-            ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
-                // The follower knows a newer leader epoch, so step down, but do not adopt that
-                // epoch yet. The next image may name this broker as the leader in that epoch. A
-                // replica can start leading only in an epoch that is higher than any it has
-                // adopted.
-                self.set_duty(partition, Duty::Follower, None);
-                self.note_replaced(partition, leader_epoch);
-            }
-            ReplicateOutcome::Fenced { .. }
-            | ReplicateOutcome::Unknown
-            | ReplicateOutcome::Full => {
-                // The follower cannot accept records for this partition now. Retry later, starting
-                // at the last offset that it acknowledged.
-                progress.hold_until = retry_at;
-                progress.next = progress.matched.unwrap_or(progress.next);
-
-                let load = std::mem::take(&mut progress.load);
-                self.release_load(partition, id, &load);
-                self.timers.set(retry_at, Timer::Retry(id, partition));
-            }
-        }
-    }
-
-    /// Discards what the leader knows about a follower's log, and restarts the search for the
-    /// offset up to which the two logs match. The search continues at `next`, and no request is
-    /// sent before `hold_until`.
-    fn start_over(
-        &mut self,
-        partition: TopicPartition,
-        id: BrokerId,
-        next: Offset,
-        hold_until: Mono,
-    ) {
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
-            return;
-        };
-        let Some(progress) = leading.followers.get_mut(&id) else {
-            return;
-        };
-
-        progress.matched = None;
-        progress.next = next;
-        progress.bounds = None;
-        progress.hold_until = hold_until;
-        let load = std::mem::take(&mut progress.load);
-        self.release_load(partition, id, &load);
-        self.changed_views.insert(partition);
-
-        if hold_until > self.now {
-            self.timers.set(hold_until, Timer::Retry(id, partition));
-        }
-        self.wake(partition, id);
     }
 }
 

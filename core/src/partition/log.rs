@@ -173,7 +173,7 @@ impl Log {
         }
     }
 
-    /// Records that all writes up to `id` are synced.
+    /// Records that all writes to this log up to `id` are synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.verifying.take_if(|write| *write <= id);
 

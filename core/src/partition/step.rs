@@ -1,6 +1,6 @@
 //! The inputs and actions of the replicas' state machine.
 
-use super::{Acks, AppendError, Appended, ReplicaView, ReplicaWrite, RequestId, WriteId};
+use super::{Acks, AppendError, Appended, PushId, ReplicaView, ReplicaWrite, RequestId, WriteId};
 use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::health::assessment::Assessment;
@@ -46,7 +46,8 @@ pub enum Input {
         /// The wall-clock time for the records' timestamps, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
-    /// An [`Action::Write`] has been synced to disk. Writes complete in order.
+    /// An [`Action::Write`] has been synced to disk. Writes complete in order, except that a write
+    /// may overtake those that do not [block](super::Unfinished::blocks) it.
     Written { id: WriteId },
     /// A replication request from a leader. It always gets exactly one [`Action::Answer`].
     Request {
@@ -56,8 +57,9 @@ pub enum Input {
         from: BrokerId,
         request: ReplicateRequest,
     },
-    /// The outcome of an [`Action::Push`].
+    /// The outcome of an [`Action::Push`]. Outcomes may arrive in any order.
     Reply {
+        id: PushId,
         /// The follower's broker.
         from: BrokerId,
         /// The follower's response, or `None` if the request was rejected, the connection broke, or
@@ -130,8 +132,11 @@ pub enum Action {
         /// One entry per partition.
         writes: Vec<ReplicaWrite>,
     },
-    /// Send a replication request to a follower's broker. At most one is in flight for each broker.
+    /// Send a replication request to a follower's broker. It must get exactly one
+    /// [`Input::Reply`]. Requests to one broker should be delivered in order; those that are not
+    /// get sent again.
     Push {
+        id: PushId,
         to: BrokerId,
         request: ReplicateRequest,
     },

@@ -2,9 +2,12 @@
 //! followers that keep up never cause a disk read.
 
 use crate::ids::Offset;
-use crate::limits::TAIL_BYTES_MAX;
+use crate::limits::{TAIL_BYTES_MAX, TAILS_BYTES_MAX};
 use crate::record::Batch;
 use std::collections::VecDeque;
+
+/// No tail exceeds `TAIL_BYTES_MAX` while all tails together have more than this many bytes.
+const UNCOMMITTED_BYTES_MAX: usize = TAILS_BYTES_MAX / 4 * 3;
 
 /// The newest batches of a partition that this broker leads, kept in memory for replication. They
 /// are contiguous and end at the log end. The tail is empty when no follower needs them.
@@ -15,13 +18,29 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Adds the newest batch, and evicts the oldest ones above the size limit. A single batch that
-    /// exceeds the limit is kept until the next one arrives.
     pub(super) fn push(&mut self, batch: Batch) {
         self.bytes += batch.bytes().len();
         self.batches.push_back(batch);
+    }
+
+    /// Evicts the oldest batches above the size limits. `others_bytes` is the size of the tails of
+    /// all other partitions.
+    ///
+    /// A publisher waits for the batches above the high watermark, so they are kept beyond
+    /// `TAIL_BYTES_MAX` as long as that leaves memory for other partitions. The newest batch is
+    /// evicted only if all tails together exceed their limit.
+    pub(super) fn evict(&mut self, high_watermark: Offset, others_bytes: usize) {
         while self.bytes > TAIL_BYTES_MAX && self.batches.len() > 1 {
+            let is_committed = self.batches[0].end_offset() <= high_watermark;
+            if !is_committed && others_bytes + self.bytes <= UNCOMMITTED_BYTES_MAX {
+                break;
+            }
             self.pop();
+        }
+
+        if others_bytes + self.bytes > TAILS_BYTES_MAX {
+            self.batches.clear();
+            self.bytes = 0;
         }
     }
 
@@ -39,11 +58,6 @@ impl Tail {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.batches.clear();
-        self.bytes = 0;
     }
 
     fn pop(&mut self) {
@@ -100,9 +114,19 @@ mod tests {
         for base_offset in 0..8 {
             tail.push(batch(base_offset, 1, TAIL_BYTES_MAX / 4));
         }
+        tail.evict(0, 0);
+        assert!(tail.from(0).is_some(), "a publisher still waits for it");
+
+        tail.evict(2, 0);
+        assert!(tail.from(1).is_none() && tail.from(2).is_some());
+
+        tail.evict(2, UNCOMMITTED_BYTES_MAX);
         assert!(tail.bytes() <= TAIL_BYTES_MAX);
         assert!(tail.from(0).is_none());
         assert!(tail.from(7).is_some());
+
+        tail.evict(2, TAILS_BYTES_MAX);
+        assert_eq!(tail.bytes(), 0);
     }
 
     #[test]

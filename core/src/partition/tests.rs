@@ -5,6 +5,7 @@
 mod catch_up;
 mod dedup;
 mod idle;
+mod pipeline;
 mod producers;
 mod random;
 mod rounds;

@@ -1,30 +1,61 @@
-//! Collects the changes from one step of the replicas' state machine into one disk write. Also
+//! Collects the changes from one step of the replicas' state machine into disk writes. Also
 //! holds back replication responses until their writes are synced.
 
 use super::log::Log;
 use super::{Action, ReplicaWrite, Replicas, RequestId, WriteId};
 use crate::ids::TopicPartition;
 use crate::peer::messages::ReplicateReply;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The disk writes of the `Replicas` state machine. Writes complete in the order in which they were
-/// issued.
+/// From this many bytes of batches, a partition's change is kept apart from smaller ones, both on a
+/// link and on the way to the disk. It may take several syncs, which the others should not wait for.
+pub(super) const LARGE_BYTES: usize = 32 << 10;
+
+/// The disk writes of the `Replicas` state machine.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The number of writes issued so far.
     issued: u64,
     staged: BTreeMap<TopicPartition, ReplicaWrite>,
-    /// The writes that are issued but not synced, oldest first.
-    outstanding: VecDeque<Outstanding>,
-    synced: Option<WriteId>,
-    /// For each write, the replication responses that must not be sent until that write is synced.
-    responses: BTreeMap<WriteId, Vec<(RequestId, ReplicateReply)>>,
+    /// The writes that are issued but not synced, each with its partitions in ascending order.
+    outstanding: BTreeMap<WriteId, Vec<TopicPartition>>,
+    /// For each partition, the newest outstanding write in which its change is large.
+    large: BTreeMap<TopicPartition, WriteId>,
+    responses: Vec<Held>,
 }
 
+/// A replication response that must not be sent until some writes are synced.
 #[derive(Debug)]
-struct Outstanding {
-    id: WriteId,
-    partitions: Vec<TopicPartition>,
+struct Held {
+    awaited: Vec<(TopicPartition, WriteId)>,
+    request: RequestId,
+    reply: ReplicateReply,
+}
+
+/// What some unfinished writes change. A store may commit a later write before them only if that
+/// write changes none of the same things.
+#[derive(Debug, Default)]
+pub struct Unfinished {
+    partitions: BTreeSet<TopicPartition>,
+    /// All receipts count as one thing, because a write may delete those of any partition.
+    changes_receipts: bool,
+}
+
+impl Unfinished {
+    pub fn add(&mut self, write: &ReplicaWrite) {
+        self.partitions.insert(write.partition);
+        self.changes_receipts |= changes_receipts(write);
+    }
+
+    /// Returns whether `later` must wait for the unfinished writes.
+    pub fn blocks(&self, later: &ReplicaWrite) -> bool {
+        self.partitions.contains(&later.partition)
+            || (self.changes_receipts && changes_receipts(later))
+    }
+}
+
+fn changes_receipts(write: &ReplicaWrite) -> bool {
+    !write.receipts.is_empty() || !write.removed_receipts.is_empty()
 }
 
 impl Writes {
@@ -65,15 +96,41 @@ impl Writes {
             .is_some_and(|write| !write.batches.is_empty())
     }
 
-    /// Holds a response until the write is synced.
-    pub(super) fn respond_after(&mut self, id: WriteId, request: RequestId, reply: ReplicateReply) {
-        self.responses.entry(id).or_default().push((request, reply));
+    /// Holds a response until, for each of the partitions in `awaited`, the given write is synced.
+    pub(super) fn respond_after(
+        &mut self,
+        awaited: Vec<(TopicPartition, WriteId)>,
+        request: RequestId,
+        reply: ReplicateReply,
+    ) {
+        self.responses.push(Held {
+            awaited,
+            request,
+            reply,
+        });
     }
 
-    /// Returns whether a write is synced.
-    pub(super) fn is_synced(&self, id: WriteId) -> bool {
-        self.synced.is_some_and(|synced| id <= synced)
+    /// Returns whether a partition's change is large, or must follow a large one.
+    fn is_slow(&self, write: &ReplicaWrite) -> bool {
+        is_large(write) || self.large.contains_key(&write.partition)
     }
+
+    fn issue(&mut self, writes: Vec<ReplicaWrite>) -> Action {
+        let id = self.id();
+        self.issued += 1;
+
+        for write in writes.iter().filter(|write| is_large(write)) {
+            self.large.insert(write.partition, id);
+        }
+        let partitions = writes.iter().map(|write| write.partition).collect();
+        self.outstanding.insert(id, partitions);
+        Action::Write { id, writes }
+    }
+}
+
+fn is_large(write: &ReplicaWrite) -> bool {
+    let sizes = write.batches.iter().map(|batch| batch.bytes().len());
+    sizes.sum::<usize>() >= LARGE_BYTES
 }
 
 pub(super) fn blank(partition: TopicPartition) -> ReplicaWrite {
@@ -97,7 +154,7 @@ pub(super) fn blank(partition: TopicPartition) -> ReplicaWrite {
 }
 
 impl Replicas {
-    /// Issues the staged changes as one write.
+    /// Issues the staged changes, in one write or two.
     pub(super) fn issue_write(&mut self) {
         if self.writes.staged.is_empty() {
             return;
@@ -106,8 +163,6 @@ impl Replicas {
         // If the broker tracks too many idempotent producers, evict those that have been idle
         // longest. Do this first, so that the evictions become part of this write.
         self.expire_producers();
-        let id = self.writes.id();
-        self.writes.issued += 1;
 
         let mut staged = std::mem::take(&mut self.writes.staged);
         for (partition, write) in &mut staged {
@@ -133,41 +188,53 @@ impl Replicas {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
 
-        let partitions = staged.keys().copied().collect();
-        self.writes
-            .outstanding
-            .push_back(Outstanding { id, partitions });
-        self.out.writes.push(Action::Write {
-            id,
-            writes: staged.into_values().collect(),
-        });
+        // Issue large changes as a write of their own, so that the store can commit the others
+        // first. A log that waits for the id of the first write is also satisfied by the second,
+        // because it takes part in only one of the two. Receipts must be deleted in the same commit
+        // as the change that made them obsolete, so a write that deletes some stays whole.
+        let is_whole = staged
+            .values()
+            .any(|write| !write.removed_receipts.is_empty());
+        let (slow, fast): (Vec<_>, Vec<_>) = staged
+            .into_values()
+            .partition(|write| is_whole || self.writes.is_slow(write));
+
+        for writes in [fast, slow].into_iter().filter(|writes| !writes.is_empty()) {
+            self.out.writes.push(self.writes.issue(writes));
+        }
     }
 
-    /// Handles the notification that a write and all earlier writes are synced.
+    /// Handles the notification that a write is synced.
     pub(super) fn handle_written(&mut self, id: WriteId) {
-        self.writes.synced = self.writes.synced.max(Some(id));
+        let Some(partitions) = self.writes.outstanding.remove(&id) else {
+            return;
+        };
 
         // Mark the written partitions as changed. On a leader, the completed sync may allow the
         // high watermark to advance.
-        while let Some(write) = self.writes.outstanding.pop_front_if(|write| write.id <= id) {
-            for partition in write.partitions {
-                let Some(replica) = self.replicas.get_mut(&partition) else {
-                    continue;
-                };
-                replica.log.written(write.id);
-                self.changed_views.insert(partition);
-                self.touched.insert(partition);
+        for partition in &partitions {
+            if self.writes.large.get(partition) == Some(&id) {
+                self.writes.large.remove(partition);
+            }
+            if let Some(replica) = self.replicas.get_mut(partition) {
+                replica.log.written(id);
+                self.changed_views.insert(*partition);
+                self.touched.insert(*partition);
             }
         }
 
-        // Send the replication responses that were waiting for these writes. A follower may
+        // Send the replication responses that were waiting only for this write. A follower may
         // acknowledge records to its leader only after they are synced.
-        while let Some(oldest) = self.writes.responses.first_entry()
-            && *oldest.key() <= id
-        {
-            let responses = oldest.remove().into_iter();
-            let actions = responses.map(|(id, reply)| Action::Answer { id, reply });
-            self.out.rest.extend(actions);
-        }
+        let is_synced = |(partition, write): &(TopicPartition, WriteId)| {
+            *write <= id && partitions.binary_search(partition).is_ok()
+        };
+        let complete = self.writes.responses.extract_if(.., |held| {
+            held.awaited.retain(|awaited| !is_synced(awaited));
+            held.awaited.is_empty()
+        });
+        self.out.rest.extend(complete.map(|held| Action::Answer {
+            id: held.request,
+            reply: held.reply,
+        }));
     }
 }

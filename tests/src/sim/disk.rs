@@ -1,7 +1,8 @@
 //! The disk of one simulated broker. Writes to the promise file, which holds the election state,
-//! are synced immediately. Record writes are queued, and are synced later in order.
+//! are synced immediately. Record writes are queued, and are synced later. A write may overtake
+//! those that it does not depend on.
 //!
-//! A crash discards some of the newest record writes, but never a write that was reported as
+//! A crash discards some of the queued record writes, but never a write that was reported as
 //! synced.
 
 use pubsub_core::control::Hard;
@@ -9,7 +10,7 @@ use pubsub_core::ids::{
     At, BrokerId, ControllerEpoch, LeaderEpoch, Offset, StorageId, TopicPartition,
 };
 use pubsub_core::partition::{
-    ProducerBatch, ReplicaWrite, StoredReplica, TransactionBatch, Verified, WriteId,
+    ProducerBatch, ReplicaWrite, StoredReplica, TransactionBatch, Unfinished, Verified, WriteId,
 };
 use pubsub_core::record::Batch;
 use std::collections::{BTreeMap, VecDeque};
@@ -189,7 +190,31 @@ impl Disk {
         Ok(())
     }
 
-    /// Syncs the oldest queued write and returns its id.
+    /// Moves the writes that do not depend on the oldest one to the front of the queue, and returns
+    /// their number. If there are none, returns the length of the queue.
+    pub fn overtake_oldest(&mut self) -> u64 {
+        let mut delayed = VecDeque::new();
+        let mut changes = Unfinished::default();
+
+        for (id, writes) in std::mem::take(&mut self.queue) {
+            if delayed.is_empty() || writes.iter().any(|write| changes.blocks(write)) {
+                writes.iter().for_each(|write| changes.add(write));
+                delayed.push_back((id, writes));
+            } else {
+                self.queue.push_back((id, writes));
+            }
+        }
+
+        let overtaking = self.queued();
+        self.queue.append(&mut delayed);
+        if overtaking > 0 {
+            overtaking
+        } else {
+            self.queued()
+        }
+    }
+
+    /// Syncs the first queued write and returns its id.
     pub fn sync_one(&mut self) -> Option<WriteId> {
         let (id, writes) = self.queue.pop_front()?;
         apply(&mut self.durable, &writes)

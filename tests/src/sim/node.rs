@@ -104,9 +104,9 @@ pub struct Process {
     /// The scheduled arrival time of the last message between this process's state machines. No
     /// later message is scheduled before this time, so the messages arrive in order.
     pub inner_at: u64,
-    /// For each follower, the id of the replication request (push) whose response this process is
-    /// waiting for.
-    pub outstanding: BTreeMap<BrokerId, u64>,
+    /// For each follower, the ids of the replication requests (pushes) whose responses this process
+    /// is waiting for, oldest first.
+    pub outstanding: BTreeMap<BrokerId, Vec<u64>>,
     /// The replication requests that this process has received but not yet responded to. Each value
     /// is the sending broker, the serial number of the sender's process, and the sender's id for
     /// the request.

@@ -9,7 +9,8 @@ use super::world::{Happening, World};
 use pubsub_core::control;
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::invariants::Invariant;
-use pubsub_core::partition::{self, ReplicaView, RequestId};
+use pubsub_core::limits::WINDOW_REQUESTS_MAX;
+use pubsub_core::partition::{self, PushId, ReplicaView, RequestId};
 use pubsub_core::peer::messages::{ReplicateReply, ReplicateRequest, misdirected};
 
 /// How long a leader waits for the response to a replication request (a push), in milliseconds.
@@ -196,7 +197,11 @@ impl World {
     ) -> Checked {
         match action {
             partition::Action::Write { .. } => self.sync(id, serial),
-            partition::Action::Push { to, request } => self.push(id, serial, to, request)?,
+            partition::Action::Push {
+                id: push,
+                to,
+                request,
+            } => self.push(id, serial, push, to, request)?,
             partition::Action::Load {
                 to,
                 partition,
@@ -264,8 +269,8 @@ impl World {
         Ok(())
     }
 
-    /// Starts a sync of all queued writes, unless a sync is already in progress. Writes that arrive
-    /// during a sync are all covered by the next sync.
+    /// Starts a sync of the queued writes, unless a sync is already in progress. Sometimes the
+    /// oldest write is left for a later sync, as the real store does with a large one.
     fn sync(&mut self, id: BrokerId, serial: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
@@ -273,7 +278,11 @@ impl World {
         if node.disk.syncing > 0 || node.disk.queued() == 0 {
             return;
         }
-        node.disk.syncing = node.disk.queued();
+        node.disk.syncing = if self.rng.chance(300) {
+            node.disk.overtake_oldest()
+        } else {
+            node.disk.queued()
+        };
         let done = self.now + self.rng.between(node.disk.delay);
         self.schedule(done, id, Happening::Synced { process: serial });
     }
@@ -307,11 +316,11 @@ impl World {
         &mut self,
         id: BrokerId,
         serial: u64,
+        PushId(push): PushId,
         to: BrokerId,
         request: ReplicateRequest,
     ) -> Checked {
         self.pushes += 1;
-        let push = self.pushes;
         let Some(node) = self.nodes.get_mut(&id) else {
             return Ok(());
         };
@@ -320,9 +329,11 @@ impl World {
         let Some(process) = node.process.as_mut() else {
             return Ok(());
         };
-        let before = process.outstanding.insert(to, push);
-        ensure(before.is_none(), Invariant::R2, || {
-            format!("broker {id} pushes to {to} before the last push ended")
+        let outstanding = process.outstanding.entry(to).or_default();
+        outstanding.push(push);
+        let in_flight = outstanding.len();
+        ensure(in_flight <= WINDOW_REQUESTS_MAX, Invariant::R2, || {
+            format!("broker {id} has {in_flight} pushes to {to} in flight")
         })?;
         let body = Body::Push {
             push,
@@ -340,23 +351,26 @@ impl World {
             .nodes
             .get(&to)
             .is_none_or(|node| node.process.is_none());
-        let after = if refused && self.network.open(to, id) {
-            2
-        } else {
-            PUSH_TIMEOUT_MS
-        };
+        let is_refused = refused && self.network.open(to, id);
         self.transmit(packet);
-        self.schedule(
-            self.now + after,
-            id,
-            Happening::PushEnds {
-                process: serial,
-                from: to,
-                push,
-                reply: None,
-            },
-        );
+
+        if is_refused {
+            self.fail_push(id, serial, to, push, 2);
+        } else if in_flight == 1 {
+            self.fail_push(id, serial, to, push, PUSH_TIMEOUT_MS);
+        }
         Ok(())
+    }
+
+    /// Makes a push fail after `ms` milliseconds, unless its response arrives first.
+    fn fail_push(&mut self, id: BrokerId, process: u64, from: BrokerId, push: u64, ms: u64) {
+        let failure = Happening::PushEnds {
+            process,
+            from,
+            push,
+            reply: None,
+        };
+        self.schedule(self.now + ms, id, failure);
     }
 
     pub(crate) fn push_ends(
@@ -373,11 +387,29 @@ impl World {
         else {
             return Ok(());
         };
-        if process.outstanding.get(&from) != Some(&push) {
+        let serial = process.serial;
+        let outstanding = process.outstanding.entry(from).or_default();
+        let Some(index) = outstanding.iter().position(|other| *other == push) else {
             return Ok(());
+        };
+        outstanding.remove(index);
+
+        // As in a real broker, a failure ends all pushes on the link, and a push's timeout starts
+        // when it becomes the oldest.
+        if reply.is_none() {
+            for other in outstanding.clone() {
+                self.fail_push(id, serial, from, other, 0);
+            }
+        } else if let (0, Some(&oldest)) = (index, outstanding.first()) {
+            self.fail_push(id, serial, from, oldest, PUSH_TIMEOUT_MS);
         }
-        process.outstanding.remove(&from);
-        self.replicas_input(id, partition::Input::Reply { from, reply })
+
+        let input = partition::Input::Reply {
+            id: PushId(push),
+            from,
+            reply,
+        };
+        self.replicas_input(id, input)
     }
 
     fn answer(&mut self, id: BrokerId, request: RequestId, reply: ReplicateReply) {

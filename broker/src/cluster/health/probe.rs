@@ -21,9 +21,9 @@ pub(super) fn start(
         let mut file = None;
         while !durations.is_closed() {
             let started = Instant::now();
-            counts.start();
+            let number = counts.start();
             let synced = write_and_sync(&mut file, &dir);
-            counts.finish();
+            counts.finish(number);
 
             match synced {
                 Ok(()) => drop(durations.send_replace(started.elapsed())),

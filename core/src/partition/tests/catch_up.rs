@@ -3,6 +3,7 @@
 
 use super::super::*;
 use super::world::*;
+use std::collections::VecDeque;
 
 const LINK_BYTES_PER_MS: usize = 100_000;
 const BATCH_BYTES: usize = 250_000;
@@ -14,8 +15,8 @@ const FULL_SPEED_MS: u64 = (BACKLOG_BATCHES * BATCH_BYTES / LINK_BYTES_PER_MS) a
 /// partition 0.
 struct CatchUp {
     world: World,
-    /// The request in flight to broker 3, and its arrival time.
-    in_flight: Option<(Mono, Packet)>,
+    /// The requests in flight to broker 3, and their arrival times.
+    in_flight: VecDeque<(Mono, Packet)>,
 }
 
 impl CatchUp {
@@ -45,7 +46,7 @@ impl CatchUp {
         world.now += 1_000;
         Self {
             world,
-            in_flight: None,
+            in_flight: VecDeque::new(),
         }
     }
 
@@ -53,7 +54,7 @@ impl CatchUp {
         let world = &mut self.world;
         world.now += 1;
         (1..=3).for_each(|id| world.step(id, Input::Tick));
-        if let Some((_, packet)) = self.in_flight.take_if(|(at, _)| *at <= world.now) {
+        while let Some((_, packet)) = self.in_flight.pop_front_if(|(at, _)| *at <= world.now) {
             world.deliver(packet);
         }
         for _ in 0..8 {
@@ -65,7 +66,8 @@ impl CatchUp {
                 let batches = request.items.iter().flat_map(|item| &item.batches);
                 let bytes: usize = batches.map(|batch| batch.bytes().len()).sum();
                 let ms = u64::try_from(bytes.div_ceil(LINK_BYTES_PER_MS).max(1)).unwrap();
-                self.in_flight = Some((world.now + ms, packet));
+                let link_free_at = self.in_flight.back().map_or(world.now, |(at, _)| *at);
+                self.in_flight.push_back((link_free_at + ms, packet));
             }
             (1..=3).for_each(|id| world.sync(id));
             world.load(1);

@@ -9,6 +9,8 @@ use proptest::prelude::*;
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Publish(u32),
+    /// A publish that the leader appends and sends at once, whatever is in flight.
+    PublishUrgent(u32),
     Deliver(usize),
     Repeat(usize),
     Lose(usize),
@@ -32,6 +34,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     let id = 1_u32..=3;
     prop_oneof![
         8 => id.clone().prop_map(Step::Publish),
+        4 => id.clone().prop_map(Step::PublishUrgent),
         30 => (0_usize..64).prop_map(Step::Deliver),
         1 => (0_usize..64).prop_map(Step::Repeat),
         2 => (0_usize..64).prop_map(Step::Lose),
@@ -69,6 +72,12 @@ impl Run {
             Step::Publish(id) => {
                 world.publish(id, records(1 + id % 2, &id.to_string()), Acks::All);
             }
+            Step::PublishUrgent(id) => {
+                world.publish(id, records(1, "urgent"), Acks::All);
+                // The second publish ends the wait. Its own acknowledgement promises no durability.
+                let ticket = world.publish(id, records(1, "unsafe"), Acks::None);
+                world.node(id).acked.remove(&ticket);
+            }
             Step::Deliver(at) if !world.packets.is_empty() => {
                 let packet = world.packets.remove(at % world.packets.len());
                 world.deliver(packet);
@@ -84,16 +93,30 @@ impl Run {
             Step::Lose(at) if !world.packets.is_empty() => {
                 let packet = world.packets.remove(at % world.packets.len());
                 match packet {
-                    Packet::Request { from, run, to, .. } => {
+                    Packet::Request {
+                        push,
+                        from,
+                        run,
+                        to,
+                        ..
+                    } => {
                         world.packets.push(Packet::Reply {
+                            push,
                             from: to,
                             to: from,
                             run,
                             reply: None,
                         });
                     }
-                    Packet::Reply { from, to, run, .. } => {
+                    Packet::Reply {
+                        push,
+                        from,
+                        to,
+                        run,
+                        ..
+                    } => {
                         world.packets.push(Packet::Reply {
+                            push,
                             from,
                             to,
                             run,

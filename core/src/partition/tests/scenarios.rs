@@ -189,9 +189,11 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
         end_offset: 0,
     }];
     let broker_epoch = world.image.brokers[&BrokerId(3)].broker_epoch;
+    let id = world.last_push(2, 3);
     world.step(
         2,
         Input::Reply {
+            id,
             from: BrokerId(3),
             reply: Some(ReplicateReply {
                 broker_epoch,
@@ -200,9 +202,11 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
         },
     );
     let outcomes = vec![ReplicateOutcome::Matched { match_end: 0 }];
+    let id = world.last_push(2, 3);
     world.step(
         2,
         Input::Reply {
+            id,
             from: BrokerId(3),
             reply: Some(ReplicateReply {
                 broker_epoch,
@@ -253,8 +257,16 @@ fn replicas_that_diverged_through_quick_changes_of_leader_agree_again() {
         }
         let packets = std::mem::take(&mut world.packets);
         for packet in packets {
-            if let Packet::Request { from, run, to, .. } = packet {
+            if let Packet::Request {
+                push,
+                from,
+                run,
+                to,
+                ..
+            } = packet
+            {
                 world.packets.push(Packet::Reply {
+                    push,
                     from: to,
                     to: from,
                     run,
@@ -307,6 +319,7 @@ fn outcome(world: &mut World, request: ReplicateRequest) -> ReplicateOutcome {
     let run = world.nodes[&1].run;
     world.packets.clear();
     world.deliver(Packet::Request {
+        push: PushId(0),
         from: 1,
         run,
         to: 2,
@@ -348,12 +361,14 @@ fn an_answer_waits_until_what_it_vouches_for_is_synced() {
     let request = probe(&world, 1, 0, 0, vec![batch]);
     world.packets.clear();
     world.deliver(Packet::Request {
+        push: PushId(0),
         from: 1,
         run,
         to: 2,
         request: request.clone(),
     });
     world.deliver(Packet::Request {
+        push: PushId(0),
         from: 1,
         run,
         to: 2,
@@ -854,6 +869,7 @@ fn of_a_gap_a_follower_takes_what_its_log_lacks() {
         items: vec![item],
     };
     world.deliver(Packet::Request {
+        push: PushId(0),
         from: 1,
         run: world.nodes[&1].run,
         to: 3,

@@ -135,19 +135,21 @@ pub(super) struct Node {
     pub(super) acked: BTreeMap<u64, Result<Appended, AppendError>>,
     pub(super) views: BTreeMap<TopicPartition, ReplicaView>,
     pub(super) loads: VecDeque<(BrokerId, TopicPartition, Offset, usize)>,
-    asked_by: BTreeMap<u64, (u32, RunId)>,
+    asked_by: BTreeMap<u64, (u32, RunId, PushId)>,
     requests: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Packet {
     Request {
+        push: PushId,
         from: u32,
         run: RunId,
         to: u32,
         request: ReplicateRequest,
     },
     Reply {
+        push: PushId,
         from: u32,
         to: u32,
         run: RunId,
@@ -335,8 +337,9 @@ impl World {
         // Brokers that wait for a response see a broken connection.
         let waiting = std::mem::take(&mut node.asked_by);
         node.views.clear();
-        for (to, run) in waiting.into_values() {
+        for (to, run, push) in waiting.into_values() {
             self.packets.push(Packet::Reply {
+                push,
                 from: id,
                 to,
                 run,
@@ -416,10 +419,15 @@ impl World {
         for action in machine.step(now, input) {
             match action {
                 Action::Write { id, writes } => node.unsynced.push_back((id, writes)),
-                Action::Push { to, request } => {
+                Action::Push {
+                    id: push,
+                    to,
+                    request,
+                } => {
                     self.pushes += 1;
                     self.items += request.items.len();
                     self.packets.push(Packet::Request {
+                        push,
                         from: id,
                         run: node.run,
                         to: to.0,
@@ -435,8 +443,9 @@ impl World {
                     node.loads.push_back((to, partition, from, bytes_max));
                 }
                 Action::Answer { id: request, reply } => {
-                    let (to, run) = node.asked_by.remove(&request.0).unwrap();
+                    let (to, run, push) = node.asked_by.remove(&request.0).unwrap();
                     self.packets.push(Packet::Reply {
+                        push,
                         from: id,
                         to,
                         run,
@@ -520,6 +529,17 @@ impl World {
         }
     }
 
+    /// Returns the id of the newest replication request on its way from one broker to another.
+    pub(super) fn last_push(&self, leader: u32, follower: u32) -> PushId {
+        let newest = self.packets.iter().rev().find_map(|packet| match packet {
+            Packet::Request { push, from, to, .. } if (*from, *to) == (leader, follower) => {
+                Some(*push)
+            }
+            Packet::Request { .. } | Packet::Reply { .. } | Packet::Alter(_) => None,
+        });
+        newest.unwrap()
+    }
+
     pub(super) fn learn(&mut self, id: u32) {
         let image = Arc::clone(&self.image);
         self.step(id, Input::Image(image));
@@ -560,8 +580,13 @@ impl World {
     }
 
     pub(super) fn sync(&mut self, id: u32) {
+        self.sync_at(id, 0);
+    }
+
+    /// Syncs the write at `index` in a broker's queue.
+    pub(super) fn sync_at(&mut self, id: u32, index: usize) {
         let node = self.node(id);
-        let Some((write, writes)) = node.unsynced.pop_front() else {
+        let Some((write, writes)) = node.unsynced.remove(index) else {
             return;
         };
         for write in writes {
@@ -608,6 +633,7 @@ impl World {
     pub(super) fn deliver(&mut self, packet: Packet) {
         match packet {
             Packet::Request {
+                push,
                 from,
                 run,
                 to,
@@ -616,6 +642,7 @@ impl World {
                 let dead = self.nodes[&to].machine.is_none();
                 if dead || self.cut.contains(&(from, to)) {
                     self.packets.push(Packet::Reply {
+                        push,
                         from: to,
                         to: from,
                         run,
@@ -626,7 +653,7 @@ impl World {
                 let node = self.node(to);
                 node.requests += 1;
                 let id = RequestId(node.requests);
-                node.asked_by.insert(id.0, (from, run));
+                node.asked_by.insert(id.0, (from, run, push));
                 self.step(
                     to,
                     Input::Request {
@@ -637,6 +664,7 @@ impl World {
                 );
             }
             Packet::Reply {
+                push,
                 from,
                 to,
                 run,
@@ -647,6 +675,7 @@ impl World {
                     self.step(
                         to,
                         Input::Reply {
+                            id: push,
                             from: BrokerId(from),
                             reply,
                         },
