@@ -1,5 +1,5 @@
-//! On-disk storage of records and election state. Each broker has one volume of SQLite files, one
-//! writer thread, one rewriter thread and a few readers. `docs/internals/storage.md` explains the
+//! On-disk storage of records and election state. Each broker has one volume of SQLite files, three
+//! threads that write them, and a few readers. `docs/internals/storage.md` explains the
 //! head, the segments and the catalog.
 //!
 //! [`open`] locks and opens the volume. Records are read and written through [`Store`], which any
@@ -16,6 +16,7 @@ mod committer;
 mod compaction;
 mod corruption;
 mod digest;
+mod direct;
 mod downgrade;
 mod error;
 mod events;
@@ -36,6 +37,7 @@ mod parts;
 mod producers;
 mod quarantine;
 mod queries;
+mod queue;
 mod reader;
 mod receipts;
 mod recover;
@@ -44,6 +46,7 @@ mod retention;
 mod rewriter;
 mod row;
 mod scan;
+mod schedule;
 mod schema;
 mod scrub;
 mod seal;
@@ -178,8 +181,9 @@ impl Store {
     /// the queue is full.
     ///
     /// The whole write is applied in one transaction and synced. Writes that are queued together
-    /// share one sync. `done` is then called on the writer thread, in the order of the writes, and
-    /// must not block.
+    /// share one sync. `done` is then called on a thread of the store, and must not block. Writes
+    /// complete in order, except that a small write overtakes large ones that do not
+    /// [block](pubsub_core::partition::Unfinished::blocks) it.
     ///
     /// If the write fails, `done` is dropped without being called, and [`Store::failed`] returns
     /// the cause.

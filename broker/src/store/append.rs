@@ -169,6 +169,32 @@ impl Appender {
         Ok(appended)
     }
 
+    /// Like [`Appender::append`], but syncs after every few megabytes, so that commits need not wait
+    /// long for the disk.
+    pub(super) fn append_in_steps(
+        &mut self,
+        shared: &Shared,
+        names: &Connection,
+        runs: &[Run<'_>],
+    ) -> Result<Appended, StoreError> {
+        let mut appended = Appended {
+            extents: vec![Vec::new(); runs.len()],
+            usage: Vec::new(),
+        };
+
+        for Step {
+            indices, pieces, ..
+        } in steps(runs, shared.tuning.flush_step_bytes())
+        {
+            let Appended { extents, usage } = self.append(shared, names, &pieces)?;
+            for (index, extents) in indices.into_iter().zip(extents) {
+                appended.extents[index].extend(extents);
+            }
+            appended.usage.extend(usage);
+        }
+        Ok(appended)
+    }
+
     pub(super) fn close(&mut self, id: i64) {
         self.open.retain(|_, segment| segment.usage.segment != id);
     }
@@ -185,6 +211,67 @@ impl Appender {
                 .map(|sql| sql.execute_batch("PRAGMA shrink_memory"));
         }
     }
+}
+
+/// The pieces of some runs that are appended with one sync.
+#[derive(Default)]
+struct Step<'a> {
+    pieces: Vec<Run<'a>>,
+    /// For each piece, the index of the run from which it was cut.
+    indices: Vec<usize>,
+    bytes: u64,
+}
+
+/// Cuts runs into steps of about `step_bytes`.
+fn steps<'a>(runs: &[Run<'a>], step_bytes: u64) -> Vec<Step<'a>> {
+    let mut steps = Vec::new();
+    let mut step = Step::default();
+
+    for (index, run) in runs.iter().enumerate() {
+        let mut rows = run.rows.iter().copied().peekable();
+        while rows.peek().is_some() {
+            let mut piece = Run {
+                rows: Vec::new(),
+                ..*run
+            };
+            while let Some(row) = rows.next_if(|_| step.bytes < step_bytes) {
+                step.bytes += row.bytes;
+                piece.rows.push(row);
+            }
+
+            step.pieces.push(piece);
+            step.indices.push(index);
+            if step.bytes >= step_bytes {
+                steps.push(std::mem::take(&mut step));
+            }
+        }
+    }
+
+    steps.push(step);
+    steps
+}
+
+/// Returns the parts of `extents` that hold `rows`. The rows must be consecutive, and must be among
+/// those from which the extents were made.
+pub(super) fn covering<'a>(extents: &[Extent], rows: impl Iterator<Item = &'a Row>) -> Vec<Extent> {
+    let mut rows = rows.peekable();
+    let mut kept = Vec::new();
+
+    for extent in extents {
+        let Some(start) = rows.peek().map(|row| row.header.base) else {
+            break;
+        };
+        let mut end = start;
+        let mut bytes = 0;
+        while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
+            end = row.header.end();
+            bytes += row.bytes;
+        }
+        kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
+    }
+
+    assert!(rows.next().is_none(), "all rows were appended");
+    kept
 }
 
 struct OpenSegment {

@@ -1,6 +1,6 @@
 //! The write connection of `pubsub.sqlite`. A change to the stored records takes effect only when
-//! it is committed on this connection. The writer thread and the background rewriter thread take
-//! turns using it.
+//! it is committed on this connection. The writer, the segment writer and the rewriter take turns
+//! using it.
 
 use super::append::Appender;
 use super::checkpoint::{self, LogKeeper};
@@ -24,8 +24,6 @@ use tokio::sync::Mutex;
 const REUSABLE_EVERY: u64 = 64;
 
 pub(super) struct Committer {
-    /// The open segments for large writes, which go directly into a segment instead of the head.
-    pub(super) direct: Appender,
     pub(super) connection: Connection,
     keeper: LogKeeper,
     shared: Arc<Shared>,
@@ -45,7 +43,7 @@ pub(super) struct Committer {
     pub(super) flushed: Option<Instant>,
     /// An estimate of how long a disk sync takes. It is the duration of the fastest recent commit,
     /// because such a commit spends most of its time syncing.
-    pub(super) sync_time: Duration,
+    sync_time: Duration,
     commits: u64,
 }
 
@@ -65,7 +63,6 @@ impl Committer {
             ..
         } = found;
         Self {
-            direct: Appender::default(),
             connection,
             keeper: LogKeeper::of_records(),
             shared,
@@ -85,7 +82,7 @@ impl Committer {
     /// the in-memory state is unchanged.
     pub(super) fn transact<T>(
         &mut self,
-        work: impl FnOnce(&mut Transaction<'_>, &mut Appender) -> Result<T, StoreError>,
+        work: impl FnOnce(&mut Transaction<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let shared = Arc::clone(&self.shared);
         shared.corruption.check_catalog()?;
@@ -97,7 +94,7 @@ impl Committer {
 
         let logs = shared.logs();
         let mut transaction = Transaction::new(&sql, &shared, &logs, self.head, self.next_part);
-        let result = work(&mut transaction, &mut self.direct)?;
+        let result = work(&mut transaction)?;
         let has_written = sql.total_changes() != changes_before;
         let changes = transaction.finish(has_written)?;
 
@@ -132,6 +129,28 @@ impl Committer {
         truncations.fetch_add(truncates.into(), Ordering::SeqCst);
 
         committed?;
+        Ok(result)
+    }
+
+    /// Runs a transaction and rolls it back. The ids that it gave to new logs stay reserved, so that
+    /// it can be repeated with the same ids.
+    pub(super) fn rehearse<T>(
+        &mut self,
+        work: impl FnOnce(&mut Transaction<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.shared.corruption.check_catalog()?;
+        let sql = self
+            .connection
+            .transaction_with_behavior(TransactionBehavior::Immediate)?;
+
+        let logs = self.shared.logs();
+        let mut transaction =
+            Transaction::new(&sql, &self.shared, &logs, self.head, self.next_part);
+        let result = work(&mut transaction)?;
+        self.next_part = transaction.next_part;
+
+        drop(transaction);
+        sql.rollback()?;
         Ok(result)
     }
 
@@ -238,12 +257,17 @@ impl Committer {
     }
 }
 
-/// Shares the `Committer` between the writer thread and the rewriter thread, using a fair lock.
-/// Also holds the state that both threads access without that lock.
+/// Shares the `Committer` between the store's threads, using a fair lock. Also holds the state
+/// that they access without that lock.
 pub(super) struct Turns {
     /// The committer. It is `None` after a fatal error or after `stop`, so that nothing more is
     /// committed.
     committer: Mutex<Option<Committer>>,
+    /// The open segments for large writes, which bypass the head. A thread that needs both locks
+    /// must take this one first.
+    pub(super) direct: Mutex<Appender>,
+    /// A copy of `Committer::sync_time`, in microseconds.
+    sync_us: AtomicU64,
     /// The combined size in bytes of the head's two tables. One table receives new batches while
     /// the other is flushed to segments.
     pub(super) head_bytes: AtomicU64,
@@ -257,6 +281,8 @@ impl Turns {
         let head_bytes = AtomicU64::new(committer.head.total_bytes());
         Self {
             committer: Mutex::new(Some(committer)),
+            direct: Mutex::default(),
+            sync_us: AtomicU64::new(0),
             head_bytes,
             is_flush_blocked: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -283,9 +309,16 @@ impl Turns {
         if is_usable {
             self.head_bytes
                 .store(committer.head.total_bytes(), Ordering::Relaxed);
+            let sync_us = u64::try_from(committer.sync_time.as_micros()).unwrap_or(u64::MAX);
+            self.sync_us.store(sync_us, Ordering::Relaxed);
             *slot = Some(committer);
         }
         result
+    }
+
+    /// Returns an estimate of how long a disk sync takes.
+    pub(super) fn sync_time(&self) -> Duration {
+        Duration::from_micros(self.sync_us.load(Ordering::Relaxed))
     }
 
     /// Runs a transaction for background work.
@@ -294,7 +327,7 @@ impl Turns {
         work: impl FnOnce(&mut Transaction<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.with(|committer| {
-            let result = committer.transact(|transaction, _| work(transaction))?;
+            let result = committer.transact(work)?;
             committer.after_commit()?;
             Ok(result)
         })

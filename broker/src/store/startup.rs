@@ -1,4 +1,4 @@
-//! Opening a volume's records: checking them, and starting the two threads that write them.
+//! Opening a volume's records: checking them, and starting the threads that write them.
 
 use super::append::Appender;
 use super::committer::{Committer, Turns};
@@ -11,7 +11,7 @@ use super::segment::Segments;
 use super::shared::Shared;
 use super::tuning::Tuning;
 use super::volume::{Space, VolumeLock, io};
-use super::writer::{Job, Writer};
+use super::writer::{Job, Writer, first_failure};
 use super::{checkpoint, digest, keys, receipts, schema};
 use pubsub_core::limits::STORE_QUEUE_MAX;
 use rusqlite::Connection;
@@ -160,6 +160,7 @@ impl Launch {
             must_flush,
             vacuums: vacuum,
         };
+        let names = schema::open_reader(&path)?;
         let stopper = Arc::clone(&turns);
         let to_writer = jobs.downgrade();
         let rewriting = Builder::new()
@@ -183,7 +184,7 @@ impl Launch {
         let writing = Builder::new()
             .name("store-writer".to_owned())
             .spawn(move || {
-                let error = match supervise(writer, queue, rewriting) {
+                let error = match supervise(writer, queue, names, rewriting) {
                     Err(StoreError::Sqlite(error)) if is_corruption(&error) => {
                         StoreError::CorruptCatalog {
                             detail: error.to_string(),
@@ -214,19 +215,18 @@ impl Launch {
 fn supervise(
     writer: Writer,
     queue: mpsc::Receiver<Job>,
+    names: Connection,
     rewriting: JoinHandle<Result<(), StoreError>>,
 ) -> Result<(), StoreError> {
-    let written = caught(|| writer.run(queue));
+    let written = caught(|| writer.run(queue, names));
     if written.is_err() {
         drop(writer.turns.stop());
     }
     writer.turns.is_stopping.store(true, Ordering::Relaxed);
     writer.rewriter.unpark();
     let rewritten = rewriting.join().unwrap_or(Err(StoreError::Panicked));
-    match (written, rewritten) {
-        (Ok(()) | Err(StoreError::Closed), Err(error)) | (Err(error), _) => Err(error),
-        (Ok(()), Ok(())) => writer.turns.stop().map_or(Ok(()), Committer::finish),
-    }
+    first_failure(written, rewritten)?;
+    writer.turns.stop().map_or(Ok(()), Committer::finish)
 }
 
 fn caught(work: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {

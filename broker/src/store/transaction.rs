@@ -1,7 +1,7 @@
 //! One SQLite transaction on `pubsub.sqlite`. The transaction changes drafts of the logs' in-memory
 //! state. The drafts replace the real in-memory state only after the commit.
 
-use super::append::{Appender, Run};
+use super::append::{Appended, covering};
 use super::catalog::{self, Extent};
 use super::digest;
 use super::error::StoreError;
@@ -11,7 +11,7 @@ use super::producers::Update;
 use super::shared::Shared;
 use pubsub_core::ids::{TopicId, TopicPartition};
 use rusqlite::Connection;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 static NO_ROWS: VecDeque<Arc<HeadRow>> = VecDeque::new();
@@ -107,10 +107,10 @@ impl Draft<'_> {
 }
 
 /// The rows of one log that move from the head into a segment.
-struct MovedRows {
-    partition: TopicPartition,
-    part: i64,
-    rows: Vec<Arc<HeadRow>>,
+pub(super) struct MovedRows {
+    pub(super) partition: TopicPartition,
+    pub(super) part: i64,
+    pub(super) rows: Vec<Arc<HeadRow>>,
 }
 
 pub(super) struct Transaction<'a> {
@@ -227,49 +227,51 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Writes the new batches of `topics` directly into segments. `appender` must already be
-    /// prepared for those topics.
-    ///
-    /// In each log, the batches in segments must precede the batches in the head. So any older
-    /// batches in the head are moved to segments too.
+    /// Returns the rows that must be appended to segments so that the new batches of `topics` can
+    /// bypass the head. In each log, the batches in segments must precede the batches in the head,
+    /// so any older batches in the head are included.
+    pub(super) fn rows_to_move(&self, topics: &BTreeSet<TopicId>) -> Vec<MovedRows> {
+        let is_moved = |draft: &&Draft<'_>| {
+            let newest = draft.added.last();
+            topics.contains(&draft.partition.topic)
+                && newest.is_some_and(|row| row.id >= self.first_new_id)
+        };
+
+        let drafts = self.drafts.values().flatten().filter(is_moved);
+        let moved = drafts.map(|draft| MovedRows {
+            partition: draft.partition,
+            part: draft.part.id,
+            rows: draft.rows().cloned().collect(),
+        });
+        moved.collect()
+    }
+
+    /// Replaces the head rows of the logs in `moved` with the extents to which they were appended.
     pub(super) fn bypass_head(
         &mut self,
-        appender: &mut Appender,
-        topics: &BTreeMap<TopicId, bool>,
+        moved: &[MovedRows],
+        appended: &Appended,
     ) -> Result<(), StoreError> {
-        let mut moved = Vec::new();
-        for draft in self.drafts.values_mut().flatten() {
-            let has_new = draft
-                .added
-                .last()
-                .is_some_and(|last| last.id >= self.first_new_id);
-            if has_new && topics.contains_key(&draft.partition.topic) {
-                // Save the replica's producer state before its rows leave the head. Until it is
-                // saved, the latest state can be recovered only from those rows.
-                draft.save(self.sql)?;
-                moved.push(MovedRows {
-                    partition: draft.partition,
-                    part: draft.part.id,
-                    rows: draft.take_rows(),
-                });
-            }
-        }
-
-        // Write and sync the segments first. The catalog may refer to the new extents only after
-        // their data is durable.
-        let runs = moved.iter().map(|log| Run {
-            partition: log.partition,
-            part: log.part,
-            rows: log.rows.iter().map(|stored| &stored.row).collect(),
-        });
-        let appended = appender.append(self.shared, self.sql, &runs.collect::<Vec<_>>())?;
-
         for (log, extents) in moved.iter().zip(&appended.extents) {
-            for stored in &log.rows {
-                self.delete_row(stored)?;
-            }
             self.edit(log.partition, log.part, |transaction, draft| {
-                draft.swap(transaction.sql, &[], extents)?;
+                // Since the rows were copied, the rewriter may have moved the oldest ones out of
+                // the head. After any other change, the copy is useless and the rows stay there.
+                // A row and its copy share their data, so the address identifies them.
+                let address = |stored: &Arc<HeadRow>| stored.row.data.as_ptr();
+                let mut copied = log.rows.iter().rev().map(address);
+                let mut current = draft.rows().rev().map(address);
+                let is_unchanged = current.all(|row| copied.next() == Some(row));
+                drop(current);
+                if !is_unchanged {
+                    return Ok(false);
+                }
+
+                let rows = draft.take_rows();
+                for stored in &rows {
+                    transaction.delete_row(stored)?;
+                }
+                let kept = covering(extents, rows.iter().map(|stored| &stored.row));
+                draft.swap(transaction.sql, &[], &kept)?;
                 Ok(true)
             })?;
         }

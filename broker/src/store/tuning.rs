@@ -7,6 +7,15 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 /// An environment variable that makes segments small, so that tests start new segments constantly.
 const SEGMENT_BYTES_VARIABLE: &str = "PUBSUB_TEST_SEGMENT_BYTES";
 
+/// The new batches of one topic that wait for a commit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Share {
+    pub(super) bytes: u64,
+    pub(super) partitions: u64,
+    /// Whether the topic's writes arrive before the earlier ones are committed.
+    pub(super) is_stream: bool,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tuning {
     /// A segment of this size gets no more batches.
@@ -46,16 +55,34 @@ impl Tuning {
         self.segment_bytes / 4
     }
 
-    /// Returns whether `bytes` of new batches for one topic go directly into a segment instead of
-    /// the head. A direct write needs five extra syncs, so the size threshold is higher on slow
-    /// disks. The threshold also grows with `partitions`, because a direct write changes a catalog
-    /// page for each partition.
-    pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
-        let least = self.segment_bytes / 256;
+    /// Returns the least size of a topic's batches that can go directly into a segment, in bytes.
+    pub(super) fn direct_bytes_min(self) -> u64 {
+        self.segment_bytes / 512
+    }
+
+    /// Returns whether a topic's new batches go directly into a segment instead of the head.
+    ///
+    /// A direct commit needs five extra syncs, so the threshold is higher on slow disks. That does
+    /// not apply to a stream, whose publishers keep sending in the meantime. In the head, a stream
+    /// would delay all other topics with long checkpoints. The threshold also grows with the number
+    /// of partitions, because a direct commit changes a catalog page for each.
+    pub(super) fn is_direct(self, share: Share, sync: Duration) -> bool {
+        let least = self.direct_bytes_min();
         let slowness = u64::try_from(sync.as_micros() / 400)
             .unwrap_or(u64::MAX)
             .clamp(1, 16);
-        bytes >= least * slowness && bytes >= least / 8 * partitions
+        let threshold = if share.is_stream {
+            least
+        } else {
+            2 * least * slowness
+        };
+        share.bytes >= threshold.max(least / 4 * share.partitions)
+    }
+
+    /// Returns how many bytes a flush of the head writes between two syncs. Commits wait while the
+    /// disk is busy with a sync, so each one must be short.
+    pub(super) fn flush_step_bytes(self) -> u64 {
+        self.segment_bytes / 32
     }
 
     /// Scales the interval of a background task to the segment size. If a test makes segments

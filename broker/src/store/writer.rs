@@ -1,21 +1,22 @@
 //! The thread that writes new records. It takes all queued writes, commits them with one sync, and
-//! then acknowledges them in order.
+//! then acknowledges them in order. It leaves large writes to the segment writer (see `schedule`).
 
-use super::catalog;
+use super::append::Appender;
 use super::committer::{Committer, Turns};
-use super::error::{StoreError, is_full};
+use super::direct::{DirectCommit, SegmentWriter};
+use super::error::{StoreError, io_error, is_full};
 use super::head::DeadRow;
 use super::log::SealedWrite;
+use super::queue::{Queue, Received};
+use super::schedule::Plan;
 use super::shared::Shared;
 use pubsub_core::ids::{TopicId, TopicName};
-use pubsub_core::limits::{STORE_GROUP_BYTES_MAX, STORE_QUEUE_MAX};
 use pubsub_core::partition::WriteId;
 use rusqlite::Connection;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::ControlFlow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::Thread;
+use std::thread::{Builder, Thread};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,10 +31,10 @@ const BUSY_HEAD: Duration = Duration::from_secs(60);
 /// the head.
 const DEAD_ROWS_MAX: usize = 10_000;
 
-/// Called on the writer's thread once a write is synced. Must not block.
+/// Called on a thread of the store once a write is synced. Must not block.
 pub(super) type Done = Box<dyn FnOnce(WriteId) + Send>;
 
-/// A request to the writer. Requests are processed in order.
+/// A request to the writer.
 pub(super) enum Job {
     Write {
         id: WriteId,
@@ -48,19 +49,16 @@ pub(super) enum Job {
 }
 
 impl Job {
-    fn writes(&self) -> &[SealedWrite] {
+    pub(super) fn bytes(&self) -> u64 {
+        self.writes().iter().map(SealedWrite::bytes).sum()
+    }
+
+    pub(super) fn writes(&self) -> &[SealedWrite] {
         match self {
             Self::Write { writes, .. } => writes,
             Self::NameTopics(_) | Self::Save(_) | Self::Close => &[],
         }
     }
-}
-
-/// The size of one commit's writes to one topic, and the partitions that they go to.
-#[derive(Default)]
-struct TopicShare {
-    bytes: u64,
-    partitions: BTreeSet<u32>,
 }
 
 pub(super) struct Writer {
@@ -70,44 +68,117 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Runs until [`Job::Close`] arrives, all senders are dropped, or an error occurs.
+    /// Runs until [`Job::Close`] arrives, all senders are dropped, or an error occurs. `names` is a
+    /// connection for the segment writer, whose thread runs for as long as this call.
     ///
     /// # Errors
     /// The first failure. It is never retried, because the state of the disk is unknown after a
     /// failed sync.
-    pub(super) fn run(&self, mut jobs: mpsc::Receiver<Job>) -> Result<(), StoreError> {
-        let mut waiting = VecDeque::new();
-        let mut arrived = Vec::with_capacity(STORE_QUEUE_MAX);
+    pub(super) fn run(
+        &self,
+        jobs: mpsc::Receiver<Job>,
+        names: Connection,
+    ) -> Result<(), StoreError> {
+        let (commits, inbox) = mpsc::channel(1);
+        let (finish, finished) = mpsc::channel(1);
+        let segment_writer = SegmentWriter {
+            writer: self,
+            names,
+        };
+
+        std::thread::scope(|scope| {
+            let direct = Builder::new()
+                .name("store-segments".to_owned())
+                .spawn_scoped(scope, move || {
+                    self.stop_on_error(segment_writer.run(inbox, &finish))
+                })
+                .map_err(|error| io_error(&error))?;
+
+            let written = self.stop_on_error(self.dispatch(jobs, commits, finished));
+            let appended = direct.join().unwrap_or(Err(StoreError::Panicked));
+
+            // Dropping the appender closes its segments.
+            *self.turns.direct.blocking_lock() = Appender::default();
+            first_failure(written, appended)
+        })
+    }
+
+    /// Prevents all further commits, on any thread, if `result` is an error.
+    fn stop_on_error(&self, result: Result<(), StoreError>) -> Result<(), StoreError> {
+        result.inspect_err(|_| drop(self.turns.stop()))
+    }
+
+    /// Commits small jobs, and passes large ones to the segment writer, one commit at a time.
+    fn dispatch(
+        &self,
+        jobs: mpsc::Receiver<Job>,
+        commits: mpsc::Sender<DirectCommit>,
+        finished: mpsc::Receiver<()>,
+    ) -> Result<(), StoreError> {
+        let mut queue = Queue::new(jobs, finished)?;
+        let mut in_progress = None;
+        let mut streams = BTreeSet::new();
+        let mut is_stuck = true;
 
         loop {
-            if waiting.is_empty() {
-                if jobs.blocking_recv_many(&mut arrived, STORE_QUEUE_MAX) == 0 {
-                    return Ok(());
+            match queue.receive(is_stuck, in_progress.is_some())? {
+                Received::Jobs => {}
+                Received::DirectCommitFinished => {
+                    in_progress = None;
+                    self.after_commit()?;
                 }
-                waiting.extend(arrived.drain(..));
+                Received::End => return Ok(()),
             }
-
             self.await_flush();
 
-            let group = take_commit_group(&mut waiting);
-            let started = Instant::now();
-            retry_while_disk_full(|| self.turns.with(|committer| self.commit(committer, &group)))?;
-            self.record_commit_metrics(&group, started);
+            let Plan {
+                head,
+                direct,
+                topics,
+            } = Plan::take(
+                &mut queue.waiting,
+                in_progress.as_ref(),
+                &streams,
+                self.shared.tuning,
+                self.turns.sync_time(),
+            );
+            is_stuck = head.jobs.is_empty() || queue.waiting.is_empty();
 
-            // Acknowledge the writes only after the commit, because they are not durable before it.
-            if acknowledge(group).is_break() {
-                return Ok(());
+            if !direct.jobs.is_empty() {
+                in_progress = Some(direct.changes);
+                streams.clone_from(&topics);
+                let jobs = direct.jobs;
+                let sent = commits.blocking_send(DirectCommit { jobs, topics });
+                sent.map_err(|_| StoreError::Closed)?;
+            } else if in_progress.is_none() {
+                streams.clear();
             }
 
-            // `after_commit` may run a slow checkpoint, so call it only after the writes have been
-            // acknowledged.
-            self.turns.with(Committer::after_commit)?;
+            if !head.jobs.is_empty() {
+                let started = Instant::now();
+                retry_while_disk_full(|| self.commit(&head.jobs))?;
+                self.record_commit_metrics(&head.jobs, started);
 
-            let head_bytes = self.turns.head_bytes.load(Ordering::Relaxed);
-            if head_bytes >= self.shared.tuning.head_bytes() {
-                self.rewriter.unpark();
+                let is_closing = matches!(head.jobs.last(), Some(Job::Close));
+                acknowledge(head.jobs);
+                if is_closing {
+                    return Ok(());
+                }
+                self.after_commit()?;
             }
         }
+    }
+
+    /// Does the work that a commit has made due. It may run a slow checkpoint, so call it only
+    /// after the commit's writes have been acknowledged.
+    fn after_commit(&self) -> Result<(), StoreError> {
+        self.turns.with(Committer::after_commit)?;
+
+        let head_bytes = self.turns.head_bytes.load(Ordering::Relaxed);
+        if head_bytes >= self.shared.tuning.head_bytes() {
+            self.rewriter.unpark();
+        }
+        Ok(())
     }
 
     /// Waits while the head is at its size limit. The head is held in memory, and would otherwise
@@ -130,63 +201,12 @@ impl Writer {
         }
     }
 
-    /// Commits a group of jobs in one transaction. If the group writes a large amount to a topic,
-    /// that topic's batches go directly into a segment. All other batches go into the head.
-    fn commit(&self, committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {
-        let direct = self.direct_topics(group, committer.sync_time);
-        if !direct.is_empty() {
-            let Committer {
-                direct: appender,
-                connection,
-                head,
-                ..
-            } = committer;
-
-            // If the appender needs a new segment, it calls this closure to add the segment to the
-            // catalog before it creates the segment's file.
-            let register_segment = || Ok(head.commit(connection, catalog::register)?);
-            let prepared = appender.prepare(&self.shared, &direct, register_segment);
-
-            match prepared.and_then(|()| commit_group(committer, group, &direct)) {
-                // The direct write to a segment failed temporarily: another program is reading the
-                // segment, or there is no disk space for it. Write the batches to the head instead.
-                Err(error) if error.is_passing() => {}
-                result => return result,
-            }
-        }
-
-        commit_group(committer, group, &BTreeMap::new())
+    /// Commits a group of jobs in one transaction. All batches go into the head.
+    pub(super) fn commit(&self, group: &[Job]) -> Result<(), StoreError> {
+        self.turns.with(|committer| commit_group(committer, group))
     }
 
-    /// Returns the topics whose batches in `group` bypass the head and go directly into segments.
-    /// Every value in the map is `true`, which makes the appender give the topic a segment of its
-    /// own.
-    fn direct_topics(&self, group: &[Job], sync_time: Duration) -> BTreeMap<TopicId, bool> {
-        let tuning = self.shared.tuning;
-        let writes = || group.iter().flat_map(Job::writes);
-
-        // Fast path: if all writes together are too small to go directly into a segment, no single
-        // topic's writes can be large enough.
-        let group_bytes = writes().map(SealedWrite::bytes).sum();
-        if !tuning.is_direct(group_bytes, 1, sync_time) {
-            return BTreeMap::new();
-        }
-
-        let mut shares = BTreeMap::<TopicId, TopicShare>::new();
-        for sealed in writes().filter(|sealed| !sealed.rows.is_empty()) {
-            let at = sealed.write.partition;
-            let share = shares.entry(at.topic).or_default();
-            share.bytes += sealed.bytes();
-            share.partitions.insert(at.partition);
-        }
-
-        shares.retain(|_, share| {
-            tuning.is_direct(share.bytes, share.partitions.len() as u64, sync_time)
-        });
-        shares.into_keys().map(|topic| (topic, true)).collect()
-    }
-
-    fn record_commit_metrics(&self, group: &[Job], started: Instant) {
+    pub(super) fn record_commit_metrics(&self, group: &[Job], started: Instant) {
         let mut batches = 0;
         let mut records = 0;
         for sealed in group.iter().flat_map(Job::writes) {
@@ -206,11 +226,7 @@ impl Writer {
     }
 }
 
-fn commit_group(
-    committer: &mut Committer,
-    group: &[Job],
-    direct: &BTreeMap<TopicId, bool>,
-) -> Result<(), StoreError> {
+fn commit_group(committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {
     let saves = group
         .iter()
         .any(|job| matches!(job, Job::Save(_) | Job::Close));
@@ -227,20 +243,16 @@ fn commit_group(
         }
     }
 
-    committer.transact(|transaction, appender| {
+    committer.transact(|transaction| {
         for job in group {
             if let Job::NameTopics(names) = job {
                 name_topics(transaction.sql, names)?;
             }
             for sealed in job.writes() {
-                let is_direct = direct.contains_key(&sealed.write.partition.topic);
-                sealed.apply(transaction, is_direct)?;
+                sealed.apply(transaction, false)?;
             }
         }
 
-        if !direct.is_empty() {
-            transaction.bypass_head(appender, direct)?;
-        }
         if saves {
             transaction.save_all(unsaved.into_iter())?;
         }
@@ -259,43 +271,34 @@ fn commit_group(
     Ok(())
 }
 
-/// Takes jobs from the front of the queue for one transaction. Always takes one job, and stops once
-/// the total size reaches `STORE_GROUP_BYTES_MAX`, which limits the growth of the write-ahead log.
-fn take_commit_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
-    let mut group = Vec::new();
-    let mut bytes = 0;
-
-    while let Some(job) = waiting.pop_front() {
-        bytes += job.writes().iter().map(SealedWrite::bytes).sum::<u64>();
-        let is_last = matches!(job, Job::Close) || bytes >= STORE_GROUP_BYTES_MAX as u64;
-        group.push(job);
-        if is_last {
-            break;
-        }
-    }
-    group
-}
-
-/// Acknowledges the committed jobs in order. Returns `ControlFlow::Break` if one of them is
-/// `Job::Close`, which means that the writer must exit.
-fn acknowledge(group: Vec<Job>) -> ControlFlow<()> {
-    let mut flow = ControlFlow::Continue(());
+/// Acknowledges jobs in order. Call it only after their commit, before which they are not durable.
+pub(super) fn acknowledge(group: Vec<Job>) {
     for job in group {
         match job {
             Job::Write { id, done, .. } => done(id),
             // The caller may not be waiting.
             Job::Save(done) => drop(done.send(())),
-            Job::NameTopics(_) => {}
-            Job::Close => flow = ControlFlow::Break(()),
+            Job::NameTopics(_) | Job::Close => {}
         }
     }
-    flow
+}
+
+/// Combines the results of two threads. After one thread has failed, the other fails with
+/// [`StoreError::Closed`], which does not name the cause.
+pub(super) fn first_failure(
+    one: Result<(), StoreError>,
+    other: Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    match (one, other) {
+        (Ok(()) | Err(StoreError::Closed), Err(error)) | (Err(error), _) => Err(error),
+        (Ok(()), Ok(())) => Ok(()),
+    }
 }
 
 /// Runs a transaction, and retries it after a pause while the disk is full. The retry is safe
 /// because a transaction that hits a full disk is rolled back before anything is synced. A failed
 /// sync, in contrast, leaves the outcome unknown and is never retried.
-fn retry_while_disk_full<T>(
+pub(super) fn retry_while_disk_full<T>(
     mut work: impl FnMut() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     let started = Instant::now();

@@ -1,9 +1,9 @@
 //! Flushing: moving the batches in one of the head's two tables into segments, sorted by partition.
-//! A flush is never throttled and never waits for a high watermark to advance, because all writes
-//! are blocked while the head is full.
+//! A flush syncs in short steps, but it never pauses and never waits for a high watermark to
+//! advance, because all writes are blocked while the head is full.
 
 use super::state::Rewriter;
-use crate::store::append::Run;
+use crate::store::append::{Run, covering};
 use crate::store::catalog::{self, Extent};
 use crate::store::error::StoreError;
 use crate::store::head::HeadRow;
@@ -58,14 +58,16 @@ impl Rewriter {
                 .collect(),
             bytes,
         )?;
-        let appended = self.flushed.append(&self.shared, &self.sql, &runs)?;
+        let appended = self
+            .flushed
+            .append_in_steps(&self.shared, &self.sql, &runs)?;
         self.flushed.release_memory();
         let has_stale_key = runs
             .iter()
             .flat_map(|run| &run.rows)
             .any(|row| self.shared.sealer.is_stale(row.seal));
         self.turns.with(|committer| {
-            committer.transact(|transaction, _| {
+            committer.transact(|transaction| {
                 for (run, extents) in runs.iter().zip(&appended.extents) {
                     transaction.edit(run.partition, run.part, |transaction, draft| {
                         let kept = take_flushed(draft, table, extents);
@@ -105,7 +107,7 @@ impl Rewriter {
                     return Ok(None);
                 }
                 committer
-                    .transact(|transaction, _| Ok(transaction.head.freeze(transaction.sql)?))?;
+                    .transact(|transaction| Ok(transaction.head.freeze(transaction.sql)?))?;
                 self.must_flush = false;
             }
             Ok(Some(1 - committer.head.active))
@@ -119,28 +121,10 @@ impl Rewriter {
 /// Some rows may have been trimmed, truncated or moved out of the head since they were copied, but
 /// none can have been replaced. Returns `extents` narrowed to the rows that were still in the head.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
-    let mut rows = draft
-        .rows()
-        .take_while(|stored| stored.table() == table)
-        .map(|stored| &stored.row)
-        .peekable();
-    let mut kept = Vec::new();
-    let mut count = 0;
-    for extent in extents {
-        let Some(start) = rows.peek().map(|row| row.header.base) else {
-            break;
-        };
-        let mut end = start;
-        let mut bytes = 0;
-        while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
-            end = row.header.end();
-            bytes += row.bytes;
-            count += 1;
-        }
-        kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
-    }
-    assert!(rows.next().is_none(), "a frozen table gets no new rows");
-    drop(rows);
+    let frozen = || draft.rows().take_while(|stored| stored.table() == table);
+    let kept = covering(extents, frozen().map(|stored| &stored.row));
+    let count = frozen().count();
+
     draft.skip_rows(count);
     kept
 }

@@ -77,7 +77,7 @@ impl Reclaim {
         if self.source.is_none() && !has_removed {
             self.source = self.choose(rewriter, &entries, settled);
             match self.source {
-                Some(source) => rewriter.close(source.id).map(drop)?,
+                Some(source) => rewriter.close(source.id),
                 None => rewriter.vacuums = false,
             }
         }
@@ -415,22 +415,35 @@ impl Rewriter {
         Ok((start > extent.start).then_some((rest, bytes < bytes_max)))
     }
 
-    /// Stops all appends to the segment `id`. Returns whether the segment is still in use, which
-    /// means that the catalog lists extents (ranges of batches) in it.
-    pub(super) fn close(&mut self, id: i64) -> Result<bool, StoreError> {
+    /// Stops all appends to the segment `id`.
+    pub(super) fn close(&mut self, id: i64) {
         self.flushed.close(id);
         self.rewritten.close(id);
-        self.turns.with(|committer| {
-            committer.direct.close(id);
-            Ok(catalog::is_used(&committer.connection, id)?)
-        })
+        self.turns.direct.blocking_lock().close(id);
+    }
+
+    /// Stops all appends to the segment `id`, unless the catalog lists extents (ranges of batches)
+    /// in it. Returns whether the segment is empty.
+    fn close_if_empty(&mut self, id: i64) -> Result<bool, StoreError> {
+        // This waits for a direct commit in progress, which may add a new segment's first extents.
+        let mut direct = self.turns.direct.blocking_lock();
+        let is_used = self
+            .turns
+            .with(|committer| Ok(catalog::is_used(&committer.connection, id)?))?;
+
+        if !is_used {
+            direct.close(id);
+            self.flushed.close(id);
+            self.rewritten.close(id);
+        }
+        Ok(!is_used)
     }
 
     /// Deletes the segments in `ids` that are still empty. Returns whether it deleted any.
     fn delete_segments(&mut self, ids: Vec<i64>) -> Result<bool, StoreError> {
         let mut deleted = Vec::new();
         for id in ids {
-            if !self.close(id)? {
+            if self.close_if_empty(id)? {
                 self.shared
                     .segments
                     .delete(id)

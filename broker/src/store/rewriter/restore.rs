@@ -45,7 +45,7 @@ impl Rewriter {
         };
         // Stop appends to the corrupt segment, so that the repaired batches are written to a
         // different file.
-        self.close(extent.segment)?;
+        self.close(extent.segment);
 
         let sides = [extent.start..offsets.start, offsets.end..extent.end].into_iter();
         let new = sides

@@ -389,7 +389,7 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
         let is_in_flight = index < notes(before, "begun");
         let is_concurrent = match caller.as_str() {
             "store-rewriter" => is_in_flight || (is_write && path.starts_with("segments")),
-            "store-writer" => !is_write,
+            "store-writer" | "store-segments" => !is_write,
             _ => false,
         };
         ensure!(

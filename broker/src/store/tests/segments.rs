@@ -1,6 +1,7 @@
 //! Tests moving batches into segments, and deleting segments.
 
 use super::*;
+use tokio::sync::mpsc;
 
 /// Appends batches of about 200 bytes at `offsets` to each of the partitions. The writes are small,
 /// so the batches are stored in the head first.
@@ -312,4 +313,74 @@ async fn the_catalog_has_the_timestamps_of_kafka_producers() {
         [5_000, 777]
     );
     close(opened).await;
+}
+
+/// Queues a write, and returns without waiting for it. Its id is sent to `synced` when it is done.
+async fn queue(store: &Store, id: u64, write: ReplicaWrite, synced: &mpsc::UnboundedSender<u64>) {
+    let synced = synced.clone();
+    let done = move |WriteId(id)| synced.send(id).unwrap();
+    store.write(WriteId(id), vec![write], done).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_small_write_overtakes_a_large_one_only_in_another_partition() {
+    let dir = TempDir::new().unwrap();
+    let opened = open_small(config(dir.path())).unwrap();
+    let store = &opened.store;
+    let (sender, mut synced) = mpsc::unbounded_channel();
+
+    // While this lock is held, a large write cannot complete, as if its segment's sync were slow.
+    let turns = Arc::clone(&store.threads.turns);
+    let stall = turns.direct.lock().await;
+    queue(store, 0, begin(A, vec![large(0, 9_000)]), &sender).await;
+    queue(store, 1, append(A, 0, vec![batch(1, 1, 1)]), &sender).await;
+    queue(store, 2, begin(B, vec![batch(0, 1, 1)]), &sender).await;
+    assert_eq!(synced.recv().await, Some(2));
+    assert_eq!(
+        spans(&store.read(B, 0, 9, usize::MAX).await.unwrap()),
+        [(0, 1)]
+    );
+
+    drop(stall);
+    assert_eq!(
+        [synced.recv().await, synced.recv().await],
+        [Some(0), Some(1)]
+    );
+
+    let crashed = copy_of(store).await;
+    let again = open_small(config(crashed.path())).unwrap();
+    let found = again.store.read(A, 0, 9, usize::MAX).await.unwrap();
+    assert_eq!(found, [large(0, 9_000), batch(1, 1, 1)]);
+    close(again).await;
+    close(opened).await;
+}
+
+#[tokio::test]
+async fn concurrent_large_and_small_writes_survive_flushes_of_the_head() {
+    const WRITES: u64 = 300;
+    let dir = TempDir::new().unwrap();
+    let opened = open_small(config(dir.path())).unwrap();
+
+    // Small writes leave rows in the head, which both the next large write and a flush try to move.
+    let content = |base: u64| large(base, if base % 5 == 4 { 9_000 } else { 100 });
+    let publish = async |partition| {
+        for base in 0..WRITES {
+            let next = append(partition, 0, vec![content(base)]);
+            write(&opened.store, vec![next]).await.unwrap();
+        }
+    };
+    let flush = async {
+        for _ in 0..WRITES / 3 {
+            opened.store.drain(true).await;
+        }
+    };
+    tokio::join!(publish(A), publish(B), publish(C), flush);
+    close(opened).await;
+
+    let again = open_small(config(dir.path())).unwrap();
+    for partition in [A, B, C] {
+        let found = again.store.read(partition, 0, WRITES, usize::MAX).await;
+        assert_eq!(found.unwrap(), Vec::from_iter((0..WRITES).map(content)));
+    }
+    close(again).await;
 }
