@@ -252,6 +252,9 @@ async fn first_cause(failures: &mut mpsc::UnboundedReceiver<anyhow::Error>) -> a
         return first;
     }
 
+    // A stop signal may end the wait, and the failure must not go unreported then.
+    tracing::error!("{first:#}");
+
     let deadline = tokio::time::Instant::now() + CAUSE;
     while let Ok(Some(error)) = tokio::time::timeout_at(deadline, failures.recv()).await {
         if !error.is::<DependencyEnded>() {

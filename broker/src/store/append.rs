@@ -169,13 +169,14 @@ impl Appender {
         Ok(appended)
     }
 
-    /// Like [`Appender::append`], but syncs after every few megabytes, so that commits need not wait
+    /// Like [`Appender::append`], but syncs after every `step_bytes`, so that commits need not wait
     /// long for the disk.
     pub(super) fn append_in_steps(
         &mut self,
         shared: &Shared,
         names: &Connection,
         runs: &[Run<'_>],
+        step_bytes: u64,
     ) -> Result<Appended, StoreError> {
         let mut appended = Appended {
             extents: vec![Vec::new(); runs.len()],
@@ -184,7 +185,7 @@ impl Appender {
 
         for Step {
             indices, pieces, ..
-        } in steps(runs, shared.tuning.flush_step_bytes())
+        } in steps(runs, step_bytes)
         {
             let Appended { extents, usage } = self.append(shared, names, &pieces)?;
             for (index, extents) in indices.into_iter().zip(extents) {

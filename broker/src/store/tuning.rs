@@ -4,6 +4,9 @@
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
+/// With slower syncs, a stream gets no lower threshold for direct commits. Their extra syncs would
+/// bring followers close to the timeouts of replication.
+const STREAM_SYNC_MAX: Duration = Duration::from_millis(20);
 /// An environment variable that makes segments small, so that tests start new segments constantly.
 const SEGMENT_BYTES_VARIABLE: &str = "PUBSUB_TEST_SEGMENT_BYTES";
 
@@ -71,7 +74,7 @@ impl Tuning {
         let slowness = u64::try_from(sync.as_micros() / 400)
             .unwrap_or(u64::MAX)
             .clamp(1, 16);
-        let threshold = if share.is_stream {
+        let threshold = if share.is_stream && sync <= STREAM_SYNC_MAX {
             least
         } else {
             2 * least * slowness
@@ -80,9 +83,11 @@ impl Tuning {
     }
 
     /// Returns how many bytes a flush of the head writes between two syncs. Commits wait while the
-    /// disk is busy with a sync, so each one must be short.
-    pub(super) fn flush_step_bytes(self) -> u64 {
-        self.segment_bytes / 32
+    /// disk is busy with a sync, so each one must be short. On slow disks the steps are larger,
+    /// because otherwise their syncs would make the flush too slow to keep up.
+    pub(super) fn flush_step_bytes(self, sync: Duration) -> u64 {
+        let slowness = u64::try_from(sync.as_millis() / 2).unwrap_or(u64::MAX);
+        self.segment_bytes / 32 * slowness.clamp(1, 32)
     }
 
     /// Scales the interval of a background task to the segment size. If a test makes segments
@@ -91,5 +96,29 @@ impl Tuning {
     pub(super) fn scaled(self, interval: Duration) -> Duration {
         let ratio = u32::try_from(SEGMENT_BYTES / self.segment_bytes).unwrap_or(u32::MAX);
         (interval / ratio).max(Duration::from_millis(50))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_very_slow_disk_is_spared_the_extra_syncs_of_streams_and_flush_steps() {
+        let tuning = Tuning {
+            segment_bytes: SEGMENT_BYTES,
+        };
+        let stream = Share {
+            bytes: 200 << 10,
+            partitions: 1,
+            is_stream: true,
+        };
+        let network_disk = Duration::from_millis(3);
+        let very_slow = Duration::from_millis(300);
+
+        assert!(tuning.is_direct(stream, network_disk));
+        assert!(!tuning.is_direct(stream, very_slow));
+        assert_eq!(tuning.flush_step_bytes(network_disk), 2 << 20);
+        assert!(tuning.flush_step_bytes(very_slow) > tuning.head_bytes());
     }
 }

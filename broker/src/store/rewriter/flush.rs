@@ -58,9 +58,10 @@ impl Rewriter {
                 .collect(),
             bytes,
         )?;
+        let step_bytes = self.shared.tuning.flush_step_bytes(self.turns.sync_time());
         let appended = self
             .flushed
-            .append_in_steps(&self.shared, &self.sql, &runs)?;
+            .append_in_steps(&self.shared, &self.sql, &runs, step_bytes)?;
         self.flushed.release_memory();
         let has_stale_key = runs
             .iter()
