@@ -26,6 +26,8 @@ const PUBLISHES: Duration = Duration::from_secs(2);
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Longest wait for appends that other brokers forwarded over links.
 const APPENDS: Duration = Duration::from_secs(2);
+/// More than the number of tasks, so that the cause of a failure fits behind its consequences.
+const FAILURES_MAX: usize = 64;
 /// Longest wait for the cause of a failure, after a task has failed because of another.
 const CAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for blocking work after all tasks have stopped.
@@ -43,9 +45,8 @@ const END_MAX: Duration = Duration::from_secs(50);
 /// 5. The remaining tasks stop.
 pub(crate) struct Tasks {
     tracker: TaskTracker,
-    /// Each task reports at most one failure, which bounds this channel.
-    failures: mpsc::UnboundedSender<anyhow::Error>,
-    failed: tokio::sync::Mutex<mpsc::UnboundedReceiver<anyhow::Error>>,
+    failures: mpsc::Sender<anyhow::Error>,
+    failed: tokio::sync::Mutex<mpsc::Receiver<anyhow::Error>>,
     /// Cancelling this token stops all tasks except the listeners.
     fatal: CancellationToken,
     /// Cancelled when shutdown begins. From then on, the readiness probe fails.
@@ -61,7 +62,7 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     pub(crate) fn new(fatal: CancellationToken, stopping: CancellationToken, store: Store) -> Self {
-        let (failures, failed) = mpsc::unbounded_channel();
+        let (failures, failed) = mpsc::channel(FAILURES_MAX);
         let tracker = TaskTracker::new();
         let report = failures.clone();
         let writer = store.clone();
@@ -72,7 +73,7 @@ impl Tasks {
                     "records could not be synced, so the process must exit: {error}"
                 );
                 // Sending fails only if shutdown has finished.
-                let _ = report.send(error);
+                let _ = report.try_send(error);
             }
         });
         Self {
@@ -117,7 +118,7 @@ impl Tasks {
                     .context(format!("the {name} task exited unexpectedly")),
             };
             // Sending fails only if shutdown has finished.
-            let _ = report.send(error);
+            let _ = report.try_send(error);
         });
     }
 
@@ -132,7 +133,7 @@ impl Tasks {
         self.server = Some(tokio::spawn(async move {
             if let Err(error) = caught(serve(listener, Port::Http, api, encryption, cancel)).await {
                 // Sending fails only if shutdown has finished.
-                let _ = report.send(error.context("the client listener failed"));
+                let _ = report.try_send(error.context("the client listener failed"));
             }
         }));
     }
@@ -166,9 +167,9 @@ impl Tasks {
             }));
             if let Err(error) = ended {
                 // Sending fails only if shutdown has finished.
-                let _ = report.send(error);
+                let _ = report.try_send(error);
             } else if !cancel.is_cancelled() {
-                let _ = report.send(anyhow::anyhow!("the control thread exited unexpectedly"));
+                let _ = report.try_send(anyhow::anyhow!("the control thread exited unexpectedly"));
             }
         };
         let thread = std::thread::Builder::new()
@@ -244,7 +245,7 @@ impl Tasks {
 
 /// Waits for a failure, and returns the error that explains it. A failing task closes its channels
 /// before it reports its error, so the tasks that depend on it may report theirs first.
-async fn first_cause(failures: &mut mpsc::UnboundedReceiver<anyhow::Error>) -> anyhow::Error {
+async fn first_cause(failures: &mut mpsc::Receiver<anyhow::Error>) -> anyhow::Error {
     let Some(first) = failures.recv().await else {
         return anyhow::anyhow!("all tasks ended");
     };
@@ -413,14 +414,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_cause_of_a_failure_is_reported_even_if_its_consequences_arrive_first() {
         let consequence = |task| anyhow::anyhow!(DependencyEnded("the control task")).context(task);
-        let (report, mut failures) = mpsc::unbounded_channel();
+        let (report, mut failures) = mpsc::channel(FAILURES_MAX);
 
-        report.send(consequence("replicas")).unwrap();
-        report.send(consequence("groups")).unwrap();
-        report.send(anyhow::anyhow!("the cause")).unwrap();
+        report.try_send(consequence("replicas")).unwrap();
+        report.try_send(consequence("groups")).unwrap();
+        report.try_send(anyhow::anyhow!("the cause")).unwrap();
         assert_eq!(first_cause(&mut failures).await.to_string(), "the cause");
 
-        report.send(consequence("replicas")).unwrap();
+        report.try_send(consequence("replicas")).unwrap();
         assert_eq!(first_cause(&mut failures).await.to_string(), "replicas");
     }
 

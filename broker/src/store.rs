@@ -23,6 +23,7 @@ mod events;
 mod head;
 mod identity;
 mod inspect;
+mod job;
 mod key_id;
 mod key_index;
 mod keys;
@@ -75,6 +76,7 @@ pub(crate) use repair::CorruptBatch;
 pub(crate) use retention::{Expired, Kept, SLACK_FRACTION};
 pub use seal::{InvalidKey, StorageKey};
 
+use job::Job;
 use key_index::KeyIndex;
 use log::SealedWrite;
 use pubsub_core::control::Hard;
@@ -94,7 +96,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use volume::Space;
-use writer::Job;
 
 /// The settings for opening a volume.
 #[derive(Clone, Debug)]

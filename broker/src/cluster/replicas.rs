@@ -325,9 +325,10 @@ pub(crate) struct ReplicasTask {
     to_self: mpsc::Sender<ToReplicas>,
     views: Views,
     signals: Signals,
-    /// The writes that the store has synced. The store's queue bounds their number.
-    written: mpsc::UnboundedReceiver<WriteId>,
-    written_tx: mpsc::UnboundedSender<WriteId>,
+    /// The writes that the store has synced, in that order, until this task takes them. The store's
+    /// queue bounds their number.
+    written: watch::Receiver<Vec<WriteId>>,
+    written_tx: watch::Sender<Vec<WriteId>>,
     /// The writes whose completion the state machine has not seen yet.
     unsynced: BTreeSet<WriteId>,
     publishers: HashMap<Ticket, Publisher>,
@@ -357,7 +358,7 @@ pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let queued = to_self.try_send(ToReplicas::Input(Box::new(storage)));
     assert!(queued.is_ok(), "a new inbox has space");
 
-    let (written_tx, written) = mpsc::unbounded_channel();
+    let (written_tx, written) = watch::channel(Vec::new());
     let views = Views::default();
     let bytes = Arc::new(Semaphore::new(INFLIGHT_BYTES_MAX));
 
@@ -409,7 +410,7 @@ impl ReplicasTask {
                         self.step(Input::Image(image)).await?;
                     }
                 }
-                Some(id) = self.written.recv() => self.handle_written(id).await?,
+                Ok(()) = self.written.changed() => self.handle_written().await?,
                 _ = self.inbox.recv_many(&mut arrived, 1_024) => {
                     self.handle_messages(&mut arrived).await?;
                 }
@@ -456,9 +457,18 @@ impl ReplicasTask {
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
 
-    async fn handle_written(&mut self, id: WriteId) -> anyhow::Result<()> {
-        self.unsynced.remove(&id);
-        self.step(Input::Written { id }).await?;
+    async fn handle_written(&mut self) -> anyhow::Result<()> {
+        // Taking the ids must not count as a change, which would wake this task again.
+        let mut synced = Vec::new();
+        self.written_tx.send_if_modified(|ids| {
+            synced = std::mem::take(ids);
+            false
+        });
+
+        for id in synced {
+            self.unsynced.remove(&id);
+            self.step(Input::Written { id }).await?;
+        }
 
         let oldest = self.unsynced.first().copied();
         while let Some((awaited, _)) = self.unwritten.front()
@@ -620,8 +630,7 @@ impl ReplicasTask {
         let number = counts.start();
         let on_synced = move |id| {
             counts.finish(number);
-            // Sending fails only if the replica task has exited.
-            let _ = written.send(id);
+            written.send_modify(|ids| ids.push(id));
         };
 
         let queued = self.parts.store.write(id, writes, on_synced).await;

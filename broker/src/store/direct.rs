@@ -12,9 +12,11 @@
 
 use super::append::Run;
 use super::catalog;
+use super::committer::Turns;
 use super::error::StoreError;
+use super::job::{Job, acknowledge, commit_to_head, record_commit_metrics};
+use super::shared::Shared;
 use super::transaction::Transaction;
-use super::writer::{Job, Writer, acknowledge, retry_while_disk_full};
 use pubsub_core::ids::TopicId;
 use rusqlite::Connection;
 use std::collections::BTreeSet;
@@ -28,7 +30,8 @@ pub(super) struct DirectCommit {
 }
 
 pub(super) struct SegmentWriter<'a> {
-    pub(super) writer: &'a Writer,
+    pub(super) turns: &'a Turns,
+    pub(super) shared: &'a Shared,
     /// A connection to `pubsub.sqlite` for reading the names of topics.
     pub(super) names: Connection,
 }
@@ -37,7 +40,7 @@ impl SegmentWriter<'_> {
     /// Performs commits until their sender is dropped, and reports the end of each to `finished`.
     ///
     /// # Errors
-    /// As [`Writer::run`].
+    /// The first failure, after which nothing more may be committed.
     pub(super) fn run(
         &self,
         mut commits: mpsc::Receiver<DirectCommit>,
@@ -47,12 +50,10 @@ impl SegmentWriter<'_> {
             let started = Instant::now();
             match self.commit(&commit) {
                 // Another program is reading the segment, or there is no disk space for it.
-                Err(error) if error.is_passing() => {
-                    retry_while_disk_full(|| self.writer.commit(&commit.jobs))?;
-                }
+                Err(error) if error.is_passing() => commit_to_head(self.turns, &commit.jobs)?,
                 result => result?,
             }
-            self.writer.record_commit_metrics(&commit.jobs, started);
+            record_commit_metrics(self.shared, &commit.jobs, started);
             acknowledge(commit.jobs);
 
             // Sending fails only if the writer has exited.
@@ -62,7 +63,7 @@ impl SegmentWriter<'_> {
     }
 
     fn commit(&self, commit: &DirectCommit) -> Result<(), StoreError> {
-        let Writer { turns, shared, .. } = self.writer;
+        let Self { turns, shared, .. } = *self;
 
         // The rewriter needs this lock to delete a segment. Holding it until the commit protects a
         // segment that has new batches, but no extents yet.

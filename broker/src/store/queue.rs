@@ -1,7 +1,7 @@
 //! The writer's input: new jobs, and the end of the segment writer's commit.
 
 use super::error::{StoreError, io_error};
-use super::writer::Job;
+use super::job::Job;
 use pubsub_core::limits::STORE_QUEUE_MAX;
 use std::collections::VecDeque;
 use tokio::runtime::{Builder, Runtime};

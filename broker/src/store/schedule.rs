@@ -3,8 +3,8 @@
 //! A commit into the head takes one sync. A commit that bypasses the head takes several, so it runs
 //! on another thread, and later jobs that do not depend on it are committed in the meantime.
 
+use super::job::Job;
 use super::tuning::{Share, Tuning};
-use super::writer::Job;
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::STORE_GROUP_BYTES_MAX;
 use pubsub_core::partition::Unfinished;

@@ -3,6 +3,7 @@
 use super::append::Appender;
 use super::committer::{Committer, Turns};
 use super::error::{OpenError, StoreError, is_corruption, is_passing};
+use super::job::Job;
 use super::key_id::KeyIds;
 use super::recover::{self, Found};
 use super::rewriter::{Request, Rewriter};
@@ -11,7 +12,7 @@ use super::segment::Segments;
 use super::shared::Shared;
 use super::tuning::Tuning;
 use super::volume::{Space, VolumeLock, io};
-use super::writer::{Job, Writer, first_failure};
+use super::writer::{Writer, first_failure};
 use super::{checkpoint, digest, keys, receipts, schema};
 use pubsub_core::limits::STORE_QUEUE_MAX;
 use rusqlite::Connection;

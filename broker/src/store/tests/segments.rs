@@ -316,9 +316,9 @@ async fn the_catalog_has_the_timestamps_of_kafka_producers() {
 }
 
 /// Queues a write, and returns without waiting for it. Its id is sent to `synced` when it is done.
-async fn queue(store: &Store, id: u64, write: ReplicaWrite, synced: &mpsc::UnboundedSender<u64>) {
+async fn queue(store: &Store, id: u64, write: ReplicaWrite, synced: &mpsc::Sender<u64>) {
     let synced = synced.clone();
-    let done = move |WriteId(id)| synced.send(id).unwrap();
+    let done = move |WriteId(id)| synced.try_send(id).unwrap();
     store.write(WriteId(id), vec![write], done).await.unwrap();
 }
 
@@ -327,7 +327,7 @@ async fn a_small_write_overtakes_a_large_one_only_in_another_partition() {
     let dir = TempDir::new().unwrap();
     let opened = open_small(config(dir.path())).unwrap();
     let store = &opened.store;
-    let (sender, mut synced) = mpsc::unbounded_channel();
+    let (sender, mut synced) = mpsc::channel(3);
 
     // While this lock is held, a large write cannot complete, as if its segment's sync were slow.
     let turns = Arc::clone(&store.threads.turns);
