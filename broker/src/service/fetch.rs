@@ -6,9 +6,13 @@ mod minimum;
 mod replica;
 pub(crate) mod rotation;
 
+use crate::peer::link::LinkError;
+use crate::peer::patience::while_responsible;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, past_the_end, unavailable};
+use crate::service::error::{
+    ServiceError, ServiceResult, past_the_end, unanswered_read, unavailable,
+};
 use crate::service::page::{Indexed, Page};
 use crate::service::topics::Topic;
 use bytes::Bytes;
@@ -43,6 +47,15 @@ const BEYOND: Offset = 1_000_000;
 /// The results of a [`Fetch`], one for each partition. Each result is paired with the partition's
 /// index in the request.
 type Fetched = Vec<(usize, ServiceResult<Page>)>;
+
+/// The reasons to wait longer than usual for another broker's response to a fetch.
+#[derive(Clone, Copy, Default)]
+struct Patience {
+    /// The broker has just responded to an earlier request.
+    has_responded: bool,
+    /// No other replica is left to try for the requested partitions.
+    is_last_replica: bool,
+}
 
 /// Where one partition is read from next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,22 +232,28 @@ impl Service {
         (is_same_leader && !is_trimmed).then_some(page)
     }
 
-    /// Reads from the replicas on the broker `replica`. `has_responded` is true if that broker has
-    /// just responded to an earlier request. It is then given more time to transfer the records.
-    async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, has_responded: bool) -> Fetched {
+    /// Reads from the replicas on the broker `replica`.
+    async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, patience: Patience) -> Fetched {
         if replica == self.id {
             return self.fetch_here(&fetch).await;
         }
 
-        let timeout = self.fetch_timeout(&fetch, has_responded);
-        let partitions: Vec<u32> = fetch
-            .partitions
-            .iter()
-            .map(|wanted| wanted.partition.partition)
-            .collect();
-        let response = self
-            .ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout)
-            .await;
+        let timeout = self.fetch_timeout(&fetch, patience.has_responded);
+        let wanted = fetch.partitions.iter();
+        let partitions: Vec<_> = wanted.map(|wanted| wanted.partition).collect();
+        let request = Request::Fetch(fetch);
+        let send = |timeout| self.ask_peer(replica, &request, Bytes::new(), timeout);
+
+        let response = if patience.is_last_replica {
+            let is_in_sync = |image: &Image| {
+                let mut entries = partitions.iter().filter_map(|at| image.partition(*at));
+                image.is_alive(replica) && entries.any(|entry| entry.isr.contains(&replica))
+            };
+            let response = while_responsible(self.broker.images(), is_in_sync, timeout, send).await;
+            response.unwrap_or_else(|| Err(unanswered_read(replica, LinkError::NoAnswer)))
+        } else {
+            send(timeout).await
+        };
 
         let decoded = response.and_then(|(heads, body)| {
             decode_fetched(replica, &partitions, heads, body)
@@ -272,12 +291,12 @@ impl Service {
 /// records read from that partition) or an error. Returns `None` if the response is malformed.
 fn decode_fetched(
     replica: BrokerId,
-    partitions: &[u32],
+    partitions: &[TopicPartition],
     heads: Vec<FetchedPartition>,
     mut body: Bytes,
 ) -> Option<Fetched> {
     let decode = |(index, head): FetchedPartition| {
-        let partition = *partitions.get(index)?;
+        let partition = partitions.get(index)?.partition;
         let head = match head {
             Ok(head) => head,
             Err(problem) => return Some((index, Err(ServiceError(problem)))),

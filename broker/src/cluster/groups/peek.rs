@@ -4,13 +4,14 @@
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
+use crate::peer::patience::while_responsible;
 use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::work::dead_letters::{GROUP_HEADER, is_for_another_group};
 use pubsub_core::group::work::{Condition, Found, Peek, hash_of_key};
 use pubsub_core::ids::{BrokerId, Offset, TopicName};
-use pubsub_core::limits::{BATCH_BYTES_MAX, WORK_PEEK_BYTES, WORK_PEEK_RECORDS};
+use pubsub_core::limits::{WORK_PEEK_BYTES, WORK_PEEK_RECORDS};
 use pubsub_core::partition::Role;
 use pubsub_core::peer::link::Kind;
 use pubsub_core::record::{Batch, Record};
@@ -46,17 +47,19 @@ impl PeekClient {
         }
 
         let body = Bytes::from(serde_json::to_vec(peek).expect("plain data"));
+        let send = |timeout| {
+            let parts = [body, Bytes::new()];
+            self.questions.ask(leader, Kind::Look, parts, timeout)
+        };
+        let still_leads = |image: &Image| {
+            let entry = image.partition(peek.place);
+            entry.is_some_and(|entry| entry.leader == Some(leader))
+        };
 
-        // The leader reads at least one whole batch, which takes longer if batches may be large.
-        let config = &image.topics.get(&peek.place.topic)?.config;
-        let size_factor = u32::try_from(config.batch_bytes_max() / BATCH_BYTES_MAX).unwrap_or(1);
-        let within = Duration::from_millis(peek.wait_ms) + GRACE * size_factor;
-        let answer = self
-            .questions
-            .ask(leader, Kind::Look, [body, Bytes::new()], within)
-            .await
-            .ok()?;
-        serde_json::from_slice(&answer).ok()?
+        let images = self.control.images.clone();
+        let timeout = Duration::from_millis(peek.wait_ms) + GRACE;
+        let response = while_responsible(images, still_leads, timeout, send).await?;
+        serde_json::from_slice(&response.ok()?).ok()?
     }
 }
 

@@ -8,7 +8,7 @@
 
 mod stale;
 
-use super::{Cursor, Fetched, Reading, is_beyond, nobody};
+use super::{Cursor, Fetched, Patience, Reading, is_beyond, nobody};
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
@@ -82,6 +82,8 @@ pub(super) struct Slot {
     /// The replicas that have failed to serve this partition. Once all candidates have failed, the
     /// list is cleared after a pause, so that they are tried again.
     failed_at: Vec<BrokerId>,
+    /// Whether the replica that is being tried is the last candidate, and seems to be reachable.
+    is_last_replica: bool,
     /// Whether all candidate replicas have failed.
     is_exhausted: bool,
     /// Whether this partition's result is final, which means that waiting longer would not change
@@ -103,6 +105,7 @@ impl Slot {
             page: None,
             error: None,
             failed_at: vec![],
+            is_last_replica: false,
             is_exhausted: false,
             is_final: false,
             empty_below: 0,
@@ -408,7 +411,8 @@ impl Reading<'_> {
                     newest: self.newest,
                     ..self.watermarks_request(slots, share, Slot::next_offset)
                 };
-                self.service.fetch_at(share.replica, fetch, false)
+                self.service
+                    .fetch_at(share.replica, fetch, Patience::default())
             });
             let responses = join_all(probes).await;
 
@@ -435,7 +439,10 @@ impl Reading<'_> {
                 ..self.watermarks_request(slots, &share, after_known)
             };
             waits.push(async move {
-                let fetched = self.service.fetch_at(share.replica, fetch, false).await;
+                let fetched = self
+                    .service
+                    .fetch_at(share.replica, fetch, Patience::default())
+                    .await;
                 (fetched, share)
             });
         }
@@ -555,7 +562,13 @@ impl Reading<'_> {
     async fn read(&self, slots: &mut [Slot], share: Share, space: &mut Space) -> Vec<usize> {
         let first_page = slots[share.slots[0]].page.as_ref();
         let probed_replica = first_page.map(|page| page.replica);
-        let has_responded = probed_replica == Some(share.replica);
+        let patience = Patience {
+            has_responded: probed_replica == Some(share.replica),
+            is_last_replica: share
+                .slots
+                .iter()
+                .all(|index| slots[*index].is_last_replica),
+        };
 
         let fetch = Fetch {
             records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
@@ -565,10 +578,7 @@ impl Reading<'_> {
             newest: self.newest && probed_replica.is_none(),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
-        let fetched = self
-            .service
-            .fetch_at(share.replica, fetch, has_responded)
-            .await;
+        let fetched = self.service.fetch_at(share.replica, fetch, patience).await;
 
         let mut failed = Vec::new();
         for (index, result) in fetched {
@@ -638,11 +648,11 @@ impl Reading<'_> {
 
         // Choose the most preferred replica that has not failed yet. Replicas that this broker is
         // known to be unable to reach are tried last.
-        let untried = candidates
-            .into_iter()
-            .flatten()
-            .filter(|replica| !slot.failed_at.contains(replica));
-        let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
+        let mut untried = candidates.unwrap_or_default();
+        untried.retain(|replica| !slot.failed_at.contains(replica));
+        let is_unreachable = |replica: &BrokerId| self.service.is_cut_from(*replica);
+        slot.is_last_replica = matches!(&untried[..], [last] if !is_unreachable(last));
+        let next = untried.into_iter().min_by_key(is_unreachable);
 
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
